@@ -22,7 +22,7 @@ const STATE: &[&str] = &[
 ];
 /// Sources that determine tables and assignments, in addition to [`STATE`].
 const TABLES: &[&str] = &[
-    "../clusters/src/tables.rs",
+    "../clusters/src/agents/tables.rs",
     "../clusters/src/revoked.rs",
     "../../api/src",
     "../../../identity/src",

@@ -5,8 +5,6 @@ pub(crate) mod authority;
 pub(crate) mod backup;
 pub(crate) mod clusters;
 pub(crate) mod leads;
-pub(crate) mod nodes;
-pub(crate) mod publish;
 pub(crate) mod quota;
 pub(crate) mod rights;
 pub(crate) mod security;

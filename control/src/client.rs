@@ -11,7 +11,7 @@ use anyhow::{Context, anyhow, bail};
 use bytes::Bytes;
 use clap::Args;
 use control_api::{
-    http::{Caller, KEY, LEADS, Problem},
+    http::{Caller, KEY, LEADS, Lead, Problem},
     line::change_time,
 };
 use control_model::catalogue::MessageCode;
@@ -381,6 +381,15 @@ fn lines(problem: &Problem) -> String {
         text += &format!("\n{}", lines(more));
     }
     text
+}
+
+/// Whether member `id` votes, and whoever it replaces is gone.
+pub(crate) fn settled(leads: &[Lead], id: u64) -> bool {
+    let new = leads.iter().find(|lead| lead.id == id);
+    new.is_some_and(|new| {
+        let gone = |old: u64| leads.iter().all(|lead| lead.id != old);
+        new.role != "learner" && new.replaces.is_none_or(gone)
+    })
 }
 
 #[cfg(test)]

@@ -18,12 +18,11 @@ use tokio::{
     time::sleep,
 };
 use tokio_util::sync::CancellationToken;
+use weft_console::Assets;
 use weft_identity::is_node_name;
 use weft_lead::{
     CertificateFiles, ConsoleOptions, DATABASE, Options, PodOptions, REQUESTS, Timers,
 };
-
-use crate::inspect::ui;
 
 pub(crate) mod agent;
 mod heap;
@@ -35,6 +34,13 @@ const RESOLVE_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Threads of a daemon: enough that one may wait for the disk; more would only cost memory.
 const THREADS: usize = 2;
+
+pub(crate) static ASSETS: Assets = Assets {
+    index: include_bytes!("../console/dist/index.html.gz"),
+    script: include_bytes!("../console/dist/console.js.gz"),
+    style: include_bytes!("../console/dist/console.css.gz"),
+    icon: include_bytes!("../console/dist/icon.svg.gz"),
+};
 
 /// The options of a lead.
 #[derive(Debug, Args)]
@@ -198,7 +204,7 @@ impl Daemon {
             health: self.health,
             oidc: self.oidc,
             console: ConsoleOptions {
-                assets: ui::ASSETS,
+                assets: ASSETS,
                 hosts: self.console_hosts,
                 certificate: self
                     .console_cert

@@ -7,6 +7,7 @@ pub(crate) mod get;
 mod observe_client;
 pub(crate) mod report;
 pub(crate) mod select;
+pub(crate) mod status;
 pub(crate) mod top;
 pub(crate) mod trace;
 pub(crate) mod ui;

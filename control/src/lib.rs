@@ -10,12 +10,15 @@ mod terminal;
 mod admin;
 mod applications;
 mod client;
+mod credentials;
 mod daemon;
 mod help;
 mod host;
 mod inspect;
 #[cfg(feature = "kubernetes")]
 mod kubernetes;
+mod nodes;
+mod output;
 mod remedies;
 mod show;
 mod user;
@@ -33,12 +36,12 @@ use weft_lab::LabCommand;
 use weft_lead::LeadError;
 
 use self::{
-    admin::{authority, backup, clusters, leads, nodes, quota, rights, security},
+    admin::{authority, backup, clusters, leads, quota, rights, security},
     applications::{call, explain, goals, history, import, plan, rollout, secret, volume},
     client::context,
     daemon::{agent, relay, worker},
     host::{image, join, setup, teardown},
-    inspect::{diagnose, events, flows, get, top, trace, ui},
+    inspect::{diagnose, events, flows, get, status, top, trace, ui},
 };
 
 /// Weft is a multi-cluster service mesh and scheduler for Kubernetes and Linux hosts.
@@ -152,7 +155,7 @@ enum Command {
     /// Forwards local ports to a service.
     PortForward(call::PortForward),
     /// Shows the status of the leads.
-    Status(user::Status),
+    Status(status::Status),
     /// Checks the whole mesh and says what to do about each fault.
     Diagnose(diagnose::Diagnose),
     /// Writes a backup of the leads' state to a file.

@@ -11,7 +11,7 @@
 
 use std::{collections::BTreeSet, fmt, str::FromStr};
 
-use super::{IdentityError, is_label};
+use super::{error::IdentityError, label::is_label};
 
 /// Maximum number of namespaces per deployer.
 const NAMESPACES: usize = 16;

@@ -1,27 +1,25 @@
-//! Parsed certificates, and connections that close when the peer's certificate becomes invalid.
+//! Parsed certificates, and the rule for who may sign them.
 
 use std::{
-    io,
     path::Path,
-    pin::Pin,
     sync::Arc,
-    task::{Context, Poll},
-    time::{Duration, Instant, SystemTime},
+    time::{Duration, SystemTime},
 };
 
-use rustls::CommonState;
-use rustls_pki_types::CertificateDer;
+use rustls::{CommonState, Error};
+use rustls_pki_types::{CertificateDer, pem::PemObject};
 use serde::{Deserialize, Serialize};
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
-use super::{Identity, IdentityError, RevokedList, fingerprint, twin};
+use super::{
+    error::{IdentityError, file_error},
+    fingerprint,
+    role::{Identity, Role},
+    twin,
+};
 
 /// Certificates begin this long before they are issued, because clocks differ.
 pub const BACKDATED: Duration = Duration::from_secs(300);
-
-/// Grace period for requests in flight on a connection whose CA is no longer trusted.
-const UNDER_WAY: Duration = Duration::from_secs(10);
 
 /// Enough of a certificate to check later whether it is revoked.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -124,7 +122,7 @@ impl CertificateInfo {
     /// # Errors
     /// As [`CertificateInfo::of_chain`], and when the file cannot be read.
     pub fn of_file(path: &Path) -> Result<Self, IdentityError> {
-        Self::of_chain(&super::certificates(path)?)
+        Self::of_chain(&certificates(path)?)
     }
 
     /// Parses the peer's chain.
@@ -168,96 +166,56 @@ impl CertificateInfo {
     }
 }
 
-/// A connection that fails once the peer's certificate is revoked, expires, or loses its CA.
-///
-/// Every read checks this. Pings bound the delay to seconds, for clients and servers alike.
-#[derive(Debug)]
-pub struct VerifiedStream<S> {
-    stream: S,
-    shown: Arc<CertificateInfo>,
-    revoked: RevokedList,
-    /// The credentials' generation at the last successful verification.
-    vouched: u64,
-    /// The time at which the peer lost its CA.
-    alone_since: Option<Instant>,
+pub(crate) fn provider() -> Arc<rustls::crypto::CryptoProvider> {
+    Arc::new(rustls::crypto::ring::default_provider())
 }
 
-impl<S> VerifiedStream<S> {
-    pub fn new(stream: S, shown: Arc<CertificateInfo>, revoked: RevokedList) -> Self {
-        Self {
-            stream,
-            shown,
-            revoked,
-            vouched: 0,
-            alone_since: None,
+pub(crate) fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, IdentityError> {
+    CertificateDer::pem_file_iter(path)
+        .and_then(Iterator::collect)
+        .map_err(|source| file_error(path, source))
+}
+
+/// Verifies with `by` a certificate that came with the intermediates `others`. The CA may sign any role, a lead only
+/// agents and nodes.
+pub(crate) fn vouched<T>(
+    certificate: &CertificateDer<'_>,
+    others: &[CertificateDer<'_>],
+    by: impl Fn(&[CertificateDer<'_>]) -> Result<T, Error>,
+) -> Result<T, Error> {
+    match by(&[]) {
+        Err(_) if !others.is_empty() => {
+            let verified = by(others)?;
+            check_signer(certificate, others)?;
+            Ok(verified)
         }
-    }
-
-    #[must_use]
-    pub fn shown(&self) -> &Arc<CertificateInfo> {
-        &self.shown
-    }
-
-    /// Whether the peer has lost its CA and the grace period is over.
-    fn is_alone(&mut self) -> bool {
-        if !self
-            .revoked
-            .has_an_authority_for(&self.shown, &mut self.vouched)
-        {
-            self.alone_since = Some(Instant::now());
-        }
-        self.alone_since
-            .is_some_and(|since| since.elapsed() >= UNDER_WAY)
-    }
-
-    fn check(&mut self) -> io::Result<()> {
-        let problem = if self.revoked.holds(&self.shown) {
-            "is revoked"
-        } else if self.shown.expires_in().is_zero() {
-            "has expired"
-        } else if self.is_alone() {
-            "was issued by a CA that is no longer trusted"
-        } else {
-            return Ok(());
-        };
-        let identity = &self.shown.identity;
-        tracing::warn!(
-            %identity,
-            help = "unless you meant that, renew the peer's certificate or join its host again; see operations/certificates.md",
-            "closing a connection: the peer's TLS certificate {problem}"
-        );
-        let error = format!("the certificate of {identity} {problem}");
-        Err(io::Error::new(io::ErrorKind::PermissionDenied, error))
+        direct => direct,
     }
 }
 
-impl<S: AsyncRead + Unpin> AsyncRead for VerifiedStream<S> {
-    fn poll_read(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        buffer: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        self.check()?;
-        Pin::new(&mut self.stream).poll_read(cx, buffer)
+/// Checks that the intermediate may sign this certificate.
+fn check_signer(
+    certificate: &CertificateDer<'_>,
+    others: &[CertificateDer<'_>],
+) -> Result<(), Error> {
+    let shown = |certificate| {
+        CertificateInfo::of_certificate(certificate)
+            .map_err(|error| Error::General(error.to_string()))
+    };
+    let [signer] = others else {
+        let count = others.len();
+        let error =
+            format!("the chain has {count} intermediate certificates: at most one is allowed");
+        return Err(Error::General(error));
+    };
+    let (identity, signer) = (shown(certificate)?.identity, shown(signer)?.identity);
+    let may = matches!(signer.role, Role::Lead { .. })
+        && signer.mesh == identity.mesh
+        && matches!(identity.role, Role::Agent { .. } | Role::Node { .. });
+    if may {
+        return Ok(());
     }
-}
-
-impl<S: AsyncWrite + Unpin> AsyncWrite for VerifiedStream<S> {
-    fn poll_write(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        bytes: &[u8],
-    ) -> Poll<io::Result<usize>> {
-        // The receiver of a long stream may send nothing, so writes check too.
-        self.check()?;
-        Pin::new(&mut self.stream).poll_write(cx, bytes)
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_flush(cx)
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_shutdown(cx)
-    }
+    let error =
+        format!("{signer} may not sign certificates for {identity}: only for agents and nodes");
+    Err(Error::General(error))
 }

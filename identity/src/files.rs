@@ -21,7 +21,8 @@ use rustls_pki_types::{CertificateDer, PrivateKeyDer, pem, pem::PemObject};
 use weft_atomic_file::{AtomicFile, Fsync, Mode, StagedFile};
 
 use super::{
-    CertificateInfo, IdentityError, check_key_mode, file_error, provider, reload::LoadedCredentials,
+    certificate::provider,
+    error::{IdentityError, file_error},
 };
 
 const CHAIN: &str = "tls.crt";
@@ -57,15 +58,6 @@ impl Files {
             key: read(KEY)?,
             authorities: read(AUTHORITIES)?,
         })
-    }
-
-    /// Parses the certificate and verifies it against the key and the CAs.
-    ///
-    /// # Errors
-    /// When verification fails.
-    pub fn check(&self) -> Result<CertificateInfo, IdentityError> {
-        let current = LoadedCredentials::of(self.clone(), Path::new(""))?;
-        current.check().cloned()
     }
 
     /// Writes them into `dir`, which is made where it is missing; none of them may exist.
@@ -173,6 +165,22 @@ pub fn write_beside(path: PathBuf, content: &[u8], mode: u32) -> io::Result<Stag
     let staged = beside(&path);
     let file = AtomicFile::new(path, Fsync::All).staged_at(staged);
     file.mode(Mode::Masked(mode)).stage(content)
+}
+
+pub(crate) fn check_key_mode(path: &Path) -> Result<(), IdentityError> {
+    use std::os::unix::fs::PermissionsExt;
+    let Ok(metadata) = fs::metadata(path) else {
+        return Ok(()); // The read that follows names the error.
+    };
+    let mode = metadata.permissions().mode() & 0o777;
+    if mode & 0o077 == 0 {
+        Ok(())
+    } else {
+        Err(IdentityError::KeyMode {
+            path: path.display().to_string(),
+            mode,
+        })
+    }
 }
 
 #[cfg(test)]

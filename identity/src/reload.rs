@@ -32,9 +32,11 @@ use rustls_pki_types::{CertificateDer, PrivateKeyDer, UnixTime, pem::PemObject};
 use tokio::time::{Instant, Sleep};
 
 use super::{
-    CertificateInfo, Identity, IdentityError, file_error,
+    certificate::{CertificateInfo, provider, vouched},
+    error::{IdentityError, file_error},
     files::{self, Files},
-    fingerprint, provider, verify,
+    fingerprint,
+    role::Identity,
 };
 
 /// Polling interval of the files.
@@ -107,7 +109,7 @@ impl LoadedCredentials {
             self.clients
                 .verify_client_cert(certificate, others, UnixTime::now())
         };
-        verify::vouched(certificate, others, by).map(drop)
+        vouched(certificate, others, by).map(drop)
     }
 
     pub(super) fn shown(&self) -> &CertificateInfo {
@@ -133,13 +135,24 @@ impl LoadedCredentials {
         let by = |others: &[CertificateDer<'_>]| {
             by_first.verify_client_cert(own, others, UnixTime::now())
         };
-        verify::vouched(own, others, by).is_ok()
+        vouched(own, others, by).is_ok()
     }
 
     /// Verifies this process's certificate against its own CAs. Without that, no handshake would succeed.
     pub(super) fn check(&self) -> Result<&CertificateInfo, IdentityError> {
         self.vouch_for(&self.own.cert).map_err(IdentityError::Own)?;
         Ok(&self.shown)
+    }
+}
+
+impl Files {
+    /// Parses the certificate and verifies it against the key and the CAs.
+    ///
+    /// # Errors
+    /// When verification fails.
+    pub fn check(&self) -> Result<CertificateInfo, IdentityError> {
+        let current = LoadedCredentials::of(self.clone(), Path::new(""))?;
+        current.check().cloned()
     }
 }
 

@@ -1,4 +1,4 @@
-//! Certificate revocation.
+//! Certificate revocation, and connections that close when the peer's certificate becomes invalid.
 //!
 //! ```text
 //!  leads' state --> RevokedList of every lead --> TLS of its server and of its calls
@@ -9,13 +9,30 @@
 //! An entry revokes either one certificate by fingerprint, or all that were issued to a holder up to some time. The
 //! latter lets a holder replace a lost certificate under the same name.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::BTreeMap,
+    io,
+    pin::Pin,
+    sync::Arc,
+    task::{Context, Poll},
+    time::{Duration, Instant},
+};
 
 use rustls_pki_types::CertificateDer;
 use serde::{Deserialize, Serialize};
-use tokio::sync::watch;
+use tokio::{
+    io::{AsyncRead, AsyncWrite, ReadBuf},
+    sync::watch,
+};
 
-use super::{CertificateInfo, IdentityError, RevocationKey, reload::ReloadingCredentials};
+use super::{
+    certificate::{CertificateInfo, RevocationKey},
+    error::IdentityError,
+    reload::ReloadingCredentials,
+};
+
+/// Grace period for requests in flight on a connection whose CA is no longer trusted.
+const UNDER_WAY: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Revoked {
@@ -159,6 +176,100 @@ impl RevokedList {
     #[must_use]
     pub fn holds(&self, shown: &CertificateInfo) -> bool {
         self.revoked.borrow().holds(shown)
+    }
+}
+
+/// A connection that fails once the peer's certificate is revoked, expires, or loses its CA.
+///
+/// Every read checks this. Pings bound the delay to seconds, for clients and servers alike.
+#[derive(Debug)]
+pub struct VerifiedStream<S> {
+    stream: S,
+    shown: Arc<CertificateInfo>,
+    revoked: RevokedList,
+    /// The credentials' generation at the last successful verification.
+    vouched: u64,
+    /// The time at which the peer lost its CA.
+    alone_since: Option<Instant>,
+}
+
+impl<S> VerifiedStream<S> {
+    pub fn new(stream: S, shown: Arc<CertificateInfo>, revoked: RevokedList) -> Self {
+        Self {
+            stream,
+            shown,
+            revoked,
+            vouched: 0,
+            alone_since: None,
+        }
+    }
+
+    #[must_use]
+    pub fn shown(&self) -> &Arc<CertificateInfo> {
+        &self.shown
+    }
+
+    /// Whether the peer has lost its CA and the grace period is over.
+    fn is_alone(&mut self) -> bool {
+        if !self
+            .revoked
+            .has_an_authority_for(&self.shown, &mut self.vouched)
+        {
+            self.alone_since = Some(Instant::now());
+        }
+        self.alone_since
+            .is_some_and(|since| since.elapsed() >= UNDER_WAY)
+    }
+
+    fn check(&mut self) -> io::Result<()> {
+        let problem = if self.revoked.holds(&self.shown) {
+            "is revoked"
+        } else if self.shown.expires_in().is_zero() {
+            "has expired"
+        } else if self.is_alone() {
+            "was issued by a CA that is no longer trusted"
+        } else {
+            return Ok(());
+        };
+        let identity = &self.shown.identity;
+        tracing::warn!(
+            %identity,
+            help = "unless you meant that, renew the peer's certificate or join its host again; see operations/certificates.md",
+            "closing a connection: the peer's TLS certificate {problem}"
+        );
+        let error = format!("the certificate of {identity} {problem}");
+        Err(io::Error::new(io::ErrorKind::PermissionDenied, error))
+    }
+}
+
+impl<S: AsyncRead + Unpin> AsyncRead for VerifiedStream<S> {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        self.check()?;
+        Pin::new(&mut self.stream).poll_read(cx, buffer)
+    }
+}
+
+impl<S: AsyncWrite + Unpin> AsyncWrite for VerifiedStream<S> {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        // The receiver of a long stream may send nothing, so writes check too.
+        self.check()?;
+        Pin::new(&mut self.stream).poll_write(cx, bytes)
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_shutdown(cx)
     }
 }
 

@@ -25,52 +25,12 @@ use rustls::{
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 
 use super::{
-    CertificateInfo, RevokedList, Role, fingerprint, provider, reload::ReloadingCredentials,
+    certificate::{CertificateInfo, provider, vouched},
+    fingerprint,
+    reload::ReloadingCredentials,
+    revoked::RevokedList,
+    role::Role,
 };
-
-/// Verifies with `by` a certificate that came with the intermediates `others`. The CA may sign any role, a lead only
-/// agents and nodes.
-pub(super) fn vouched<T>(
-    certificate: &CertificateDer<'_>,
-    others: &[CertificateDer<'_>],
-    by: impl Fn(&[CertificateDer<'_>]) -> Result<T, Error>,
-) -> Result<T, Error> {
-    match by(&[]) {
-        Err(_) if !others.is_empty() => {
-            let verified = by(others)?;
-            check_signer(certificate, others)?;
-            Ok(verified)
-        }
-        direct => direct,
-    }
-}
-
-/// Checks that the intermediate may sign this certificate.
-fn check_signer(
-    certificate: &CertificateDer<'_>,
-    others: &[CertificateDer<'_>],
-) -> Result<(), Error> {
-    let shown = |certificate| {
-        CertificateInfo::of_certificate(certificate)
-            .map_err(|error| Error::General(error.to_string()))
-    };
-    let [signer] = others else {
-        let count = others.len();
-        let error =
-            format!("the chain has {count} intermediate certificates: at most one is allowed");
-        return Err(Error::General(error));
-    };
-    let (identity, signer) = (shown(certificate)?.identity, shown(signer)?.identity);
-    let may = matches!(signer.role, Role::Lead { .. })
-        && signer.mesh == identity.mesh
-        && matches!(identity.role, Role::Agent { .. } | Role::Node { .. });
-    if may {
-        return Ok(());
-    }
-    let error =
-        format!("{signer} may not sign certificates for {identity}: only for agents and nodes");
-    Err(Error::General(error))
-}
 
 /// The checks that follow chain verification.
 struct Check {

@@ -13,7 +13,6 @@ use std::{
 };
 
 use netmanager_api::{beat, conditions::Conditions, observe::beside};
-use nix::time::{ClockId, clock_gettime};
 use tokio::{
     signal::unix::{SignalKind, signal},
     sync::{mpsc, watch},
@@ -24,6 +23,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{
     attachments::Attachments,
+    clock::monotonic,
     datapath::{BpfDatapath, DatapathError, HookMode, Options, Sizes, preflight},
     enrol::Enrolment,
     follow::{self, Agent, FollowError, Inbox, Outbox},
@@ -326,13 +326,6 @@ pub async fn run(settings: Settings) -> Result<(), DaemonError> {
         );
     }
     Ok(())
-}
-
-/// Kernel monotonic time, the clock of the flows.
-pub(crate) fn monotonic() -> Duration {
-    clock_gettime(ClockId::CLOCK_MONOTONIC)
-        .map(Duration::from)
-        .expect("every Linux has a monotonic clock")
 }
 
 /// Milliseconds since the epoch.

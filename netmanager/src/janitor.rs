@@ -6,7 +6,6 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    fmt,
     time::Duration,
 };
 
@@ -16,7 +15,11 @@ use ebpf_common::layout::{
     FLOW_RST, Flow, FlowKey, PROTO_TCP,
 };
 
-use crate::{admission::Rules, datapath::DatapathError};
+use crate::{
+    admission::Rules,
+    datapath::{DatapathError, FlowSource},
+    plan::Permits,
+};
 
 /// Idle timeouts of flows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,38 +47,6 @@ impl Default for Limits {
     }
 }
 
-/// Some flows of a map.
-#[derive(Clone, Debug, Default)]
-pub struct Page {
-    pub flows: Vec<(FlowKey, Flow)>,
-    pub map: &'static str,
-    /// Whether the walk is through the map.
-    pub is_last: bool,
-}
-
-/// A table of flows as the janitor needs it.
-pub trait FlowSource {
-    /// The next flows of the walk, which starts over after the last page.
-    ///
-    /// # Errors
-    /// When the map cannot be read; the walk starts over.
-    fn next_page(&mut self) -> Result<Page, DatapathError>;
-
-    /// Removes a flow as it was in a page of `map`; false where it was gone already.
-    ///
-    /// # Errors
-    /// When the map refuses.
-    fn remove(
-        &mut self,
-        map: &'static str,
-        key: &FlowKey,
-        flow: &Flow,
-    ) -> Result<bool, DatapathError>;
-
-    /// Starts the walk over.
-    fn rewind(&mut self);
-}
-
 /// The result of one complete pass over all maps.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Census {
@@ -86,12 +57,6 @@ pub struct Census {
     pub removed: u64,
     /// Flows by the endpoint's number and the kind of its account, those only that were there when the pass began.
     pub found: BTreeMap<(u32, usize), u64>,
-}
-
-/// Access control from endpoints to services, both by number.
-pub trait Permits: fmt::Debug {
-    /// True for an unknown service.
-    fn may_call(&self, caller: CallerKey, backend: u32, proto: u8, port_be: u16) -> bool;
 }
 
 /// The inputs that decide whether a flow is kept.
@@ -322,6 +287,7 @@ mod tests {
     use ebpf_common::layout::{BACKEND_LIVE, FLOW_REVERSE, PROTO_UDP};
 
     use super::*;
+    use crate::datapath::Page;
 
     const NOW: Duration = Duration::from_secs(100_000);
 

@@ -12,6 +12,7 @@
 pub mod admission;
 pub mod attachments;
 pub mod cli;
+mod clock;
 pub mod daemon;
 pub mod datapath;
 pub mod enrol;
@@ -21,6 +22,7 @@ pub mod guard;
 mod image_volumes;
 pub mod install;
 pub mod janitor;
+pub mod key;
 pub mod links;
 mod listeners;
 pub mod metrics;

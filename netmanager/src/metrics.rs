@@ -16,7 +16,7 @@ use tokio::{
 };
 
 use crate::{
-    daemon::monotonic,
+    clock::monotonic,
     datapath::{Counts, DatapathError, LogCounters, Reasons},
     observe::{DaemonQuery, Names},
 };

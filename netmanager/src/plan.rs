@@ -12,6 +12,7 @@
 use std::{
     cmp::Ordering,
     collections::{BTreeMap, BTreeSet},
+    fmt,
 };
 
 use ebpf_common::layout::{self, Addr, CallerKey, TargetKey, VipKey};
@@ -261,6 +262,12 @@ impl KernelState {
             Op::Target(key, value) => put(&mut self.targets, key, value.as_ref()),
         }
     }
+}
+
+/// Access control from endpoints to services, both by number.
+pub trait Permits: fmt::Debug {
+    /// True for an unknown service.
+    fn may_call(&self, caller: CallerKey, backend: u32, proto: u8, port_be: u16) -> bool;
 }
 
 #[cfg(test)]

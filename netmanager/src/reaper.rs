@@ -20,7 +20,7 @@ use ebpf_common::{
 use netmanager_api::causes::chain;
 
 use self::{round::Round, silence::Silence};
-use crate::{daemon::monotonic, datapath::FlowTable, janitor::account_of, quota::Counts};
+use crate::{clock::monotonic, datapath::FlowTable, janitor::account_of, quota::Counts};
 
 mod nat;
 mod round;

@@ -35,8 +35,8 @@ use nix::{
 use tokio::{sync::watch, time::sleep};
 
 use crate::{
-    datapath::{DatapathError, FlowTable},
-    janitor::{FlowSource, has_live_backend, is_over},
+    datapath::{DatapathError, FlowSource, FlowTable},
+    janitor::{has_live_backend, is_over},
 };
 
 mod frame;

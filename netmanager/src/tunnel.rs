@@ -20,15 +20,15 @@ use std::{
 use weft_netmanager_tunnel::{Config, EngineError};
 
 use crate::{
+    key::{KeyError, PrivateKey},
     sysctl,
-    wireguard::key::{KeyError, PrivateKey},
 };
 
 mod keeper;
 mod supervisor;
 
-pub(crate) use keeper::start_paths;
 pub use keeper::{Options as KeeperOptions, keep};
+pub(crate) use keeper::{PATHS_LOG, spawn_paths, start_paths};
 pub(crate) use supervisor::open_log;
 pub use supervisor::{Launch, Supervisor, SupervisorError};
 pub use weft_netmanager_tunnel::socket_path;

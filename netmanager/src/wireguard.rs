@@ -17,17 +17,19 @@ use std::{
 
 use ipnet::IpNet;
 
-use crate::tunnel::SupervisorError;
+use crate::{
+    key::{KeyError, PublicKey},
+    tunnel::SupervisorError,
+};
 
 mod device;
 pub mod generation;
-pub mod key;
 mod link;
 pub mod peers;
+pub mod shim_address;
 
 pub use device::WireGuard;
 pub(crate) use device::{read_peers, set_endpoints};
-use key::{KeyError, PublicKey};
 use peers::{PeerOp, PresentPeer, WantedPeer};
 
 /// The daemon's interface to a tunnel device, implemented by [`WireGuard`].

@@ -51,7 +51,7 @@ pub use self::{
     secrets::{Secret, SecretQuery, SiteSecretQuery},
     stated::{Stated, StatementRequest, StatementResult, UnguardedSecrets},
 };
-use crate::{publish::PublishedPort, watch::Revision};
+use crate::{publish::PublishedPort, revision::Revision};
 
 mod application_status;
 mod caller;

@@ -28,6 +28,7 @@ pub mod preface;
 pub mod protocol;
 pub mod publish;
 pub mod rates;
+mod revision;
 pub mod rollout;
 pub mod stream;
 pub mod volume;

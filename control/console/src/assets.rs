@@ -17,7 +17,7 @@ use axum::{
 };
 use flate2::read::GzDecoder;
 
-use crate::{Denied, digest};
+use crate::session::{Denied, digest};
 
 /// The path of the first page.
 pub const HOME: &str = "/ui/";

@@ -5,7 +5,7 @@ use axum::http::{
     header::{COOKIE, SET_COOKIE},
 };
 
-use crate::Denied;
+use crate::session::Denied;
 
 /// Browsers keep 4,096 bytes of name and value (RFC 6265, 6.1).
 const PART_BYTES: usize = 4_000;

@@ -15,7 +15,7 @@ use axum::{
     response::{IntoResponse, Response},
 };
 
-use crate::Denied;
+use crate::session::Denied;
 
 /// The page sends this header on every fetch. Another origin would need a CORS preflight for it, which never succeeds.
 pub const CONSOLE_HEADER: &str = "x-weft-console";

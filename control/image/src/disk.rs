@@ -8,7 +8,10 @@ use std::{
 
 use rustix::fs::statvfs;
 
-use crate::{Error, ErrorKind, Settings, error::PathContext};
+use crate::{
+    error::{Error, ErrorKind, PathContext},
+    settings::Settings,
+};
 
 pub(crate) const BUFFER_BYTES: usize = 128 << 10;
 

@@ -13,17 +13,17 @@ use std::{
 use serde::Deserialize;
 
 use crate::{
-    Error, Listed, Settings, Store,
     digest::{Digest, DigestReader},
     disk::{BUFFER_BYTES, Disk},
-    error::PathContext,
-    host_architecture,
+    error::{Error, PathContext},
     layer::{EntryKind, MAX_TRAILER_BYTES, TarReader, decompress},
     manifest::{
-        Descriptor, Document, MAX_DOCUMENT_BYTES, Manifest, Source, nullable, oversized, parse,
+        Descriptor, Document, MAX_DOCUMENT_BYTES, Manifest, Source, host_architecture, nullable,
+        oversized, parse,
     },
     reference::Reference,
-    store::{LockedDir, Origin, Record, Tagging},
+    settings::Settings,
+    store::{Listed, LockedDir, Origin, Record, Store, Tagging},
 };
 
 const MAX_MEMBERS: usize = 50_000;

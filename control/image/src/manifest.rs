@@ -11,7 +11,10 @@ use control_model::goal::runtime::{Probe, ProbeCheck};
 use control_model::text::listed;
 use serde::{Deserialize, Deserializer, Serialize, de::DeserializeOwned};
 
-use crate::{Error, ErrorKind, digest::Digest};
+use crate::{
+    digest::Digest,
+    error::{Error, ErrorKind},
+};
 
 /// The size of manifest that the distribution specification asks clients to accept.
 pub(crate) const MAX_DOCUMENT_BYTES: u64 = 4 << 20;

@@ -30,7 +30,11 @@ use nix::sched::{CloneFlags, setns};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Error, ErrorKind, Image, Request, Settings, Store, error::PathContext, reference::ip_of,
+    error::{Error, ErrorKind, PathContext},
+    reference::ip_of,
+    request::Request,
+    settings::Settings,
+    store::{Image, Store},
 };
 
 /// Each change of the progress becomes an entry of the leads' log.

@@ -7,11 +7,14 @@ use std::net::{IpAddr, Ipv6Addr};
 
 use control_model::goal::image::{is_tag, parts, split_port};
 
-use crate::{Error, digest::Digest};
+use crate::{digest::Digest, error::Error};
 
 pub(crate) const DOCKER_HUB: &str = "docker.io";
 /// The limit of the distribution specification.
 const MAX_NAME_BYTES: usize = 255;
+
+/// No registry has this name (RFC 2606).
+pub(crate) const UPLOAD_REGISTRY: &str = "uploads.invalid";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Reference {

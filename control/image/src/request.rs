@@ -13,9 +13,9 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
 use crate::{
-    Error, ErrorKind,
     digest::Digest,
-    reference::{DOCKER_HUB, Reference, canonical_registry, is_registry},
+    error::{Error, ErrorKind},
+    reference::{DOCKER_HUB, Reference, UPLOAD_REGISTRY, canonical_registry, is_registry},
 };
 
 /// The key under which `docker login` stores Docker Hub's login.
@@ -88,7 +88,7 @@ impl Request {
     /// The reference, with the pinned digest if there is one.
     pub(crate) fn reference(&self) -> Result<Reference, Error> {
         let mut reference = Reference::parse(&self.image)?;
-        if reference.registry == crate::upload::REGISTRY {
+        if reference.registry == UPLOAD_REGISTRY {
             return Err(Error::invalid(format_args!(
                 "{} is no registry: name a pushed image as it was pushed",
                 reference.registry

@@ -36,14 +36,14 @@ pub use self::{
     inherited::InheritedDir,
 };
 use crate::{
-    Config, Error, ErrorKind, Request, Settings,
     digest::Digest,
     disk::Disk,
-    error::PathContext,
+    error::{Error, ErrorKind, PathContext},
     layer::{LayerInfo, unpack},
-    manifest::Manifest,
+    manifest::{Config, Manifest},
     reference::Reference,
-    request::Login,
+    request::{Login, Request},
+    settings::Settings,
 };
 
 const IMAGES: &str = "images";

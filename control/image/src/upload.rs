@@ -3,16 +3,14 @@
 use std::{io::Read, path::PathBuf};
 
 use crate::{
-    Error, ErrorKind, Image, Settings, Store,
     archive::UPLOAD_ROOT,
     digest::{Digest, DigestReader},
+    error::{Error, ErrorKind},
     layer::MAX_TRAILER_BYTES,
-    reference::Reference,
-    store::{Record, Tagging},
+    reference::{Reference, UPLOAD_REGISTRY},
+    settings::Settings,
+    store::{Image, Record, Store, Tagging},
 };
-
-/// No registry has this name (RFC 2606).
-pub(crate) const REGISTRY: &str = "uploads.invalid";
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Upload {
@@ -30,7 +28,7 @@ pub enum UploadKind {
 
 impl Upload {
     fn reference(&self) -> Result<(Reference, Digest), Error> {
-        let reference = Reference::parse(&format!("{REGISTRY}/{}", self.namespace))?;
+        let reference = Reference::parse(&format!("{UPLOAD_REGISTRY}/{}", self.namespace))?;
         Ok((reference, Digest::parse(&self.digest)?))
     }
 }

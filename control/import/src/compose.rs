@@ -7,9 +7,9 @@ use ebpf_common::addr::Policy;
 
 use self::{binds::Bind, identity::Identity, load::Loader, variables::Variables};
 use crate::{
-    Host, Input, Options,
     draft::{Converted, Draft},
     field::{Field, Unread},
+    input::{Host, Input, Options},
     names::label,
     report::Report,
     service::ServiceDraft,

@@ -16,12 +16,11 @@ use control_model::{
 };
 
 use crate::{
-    Build, Input, Secret, Severity,
     field::Field,
+    input::{Input, Origin},
     names::{hash, unique},
-    report::Report,
+    report::{Report, Severity},
     service::{Content, Publication, ServiceDraft},
-    tree::Origin,
     writer::{Calls, write_with},
 };
 
@@ -300,6 +299,28 @@ impl NodePorts {
             clusters: BTreeSet::new(),
         });
     }
+}
+
+/// An image that the caller must build and push.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Build {
+    pub application: AppName,
+    pub service: Name,
+    /// Its name in the goal.
+    pub image: String,
+    /// True if the file has that name, so a registry or the nodes may have the image.
+    pub is_named: bool,
+    /// The arguments of `docker build`; the context comes last.
+    pub arguments: Vec<String>,
+    /// The text that replaces the context's Dockerfile.
+    pub dockerfile: Option<String>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Secret {
+    pub application: AppName,
+    pub name: Name,
+    pub value: Value,
 }
 
 /// An application that is not validated yet.

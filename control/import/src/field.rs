@@ -5,9 +5,10 @@
 use std::{collections::BTreeMap, fmt::Display, str::FromStr};
 
 use crate::{
-    Severity, number,
-    report::Report,
-    tree::{NODE_BYTES, Node, Origin, Usage, Value},
+    input::Origin,
+    number,
+    report::{Report, Severity},
+    tree::{NODE_BYTES, Node, Usage, Value},
 };
 
 /// Explanations for unread fields. Keys are separated by blanks.

@@ -13,16 +13,16 @@ pub(crate) use self::{
     workload::Workload,
 };
 use crate::{
-    Deployed, Input, Options, codeco,
     draft::{Converted, Draft},
     field::{Field, Unread},
+    input::{Deployed, Input, Options},
     names::{UNNAMED, label},
-    qonnect,
     report::Report,
 };
 
 mod api;
 mod claims;
+mod codeco;
 mod container;
 mod data;
 mod downward;
@@ -32,6 +32,7 @@ mod init;
 mod objects;
 mod peers;
 mod pod;
+mod qonnect;
 mod security;
 mod services;
 mod settings;

@@ -7,7 +7,7 @@ use control_model::{
     name::{AppName, Name},
 };
 
-use crate::Options;
+use crate::input::Options;
 
 /// Names of files and folders that many projects share, so that one application would replace another.
 const GENERIC: &str = "all base compose deploy deployment deployments docker docker-compose k8s kube kubernetes manifest manifests sla yaml";

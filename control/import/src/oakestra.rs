@@ -15,9 +15,9 @@ use control_model::{
 use ebpf_common::addr::Policy;
 
 use crate::{
-    Input, Options,
     draft::{Converted, Draft},
     field::{Field, Unread},
+    input::{Input, Options},
     names::{UNNAMED, label},
     node::HostMount,
     number,

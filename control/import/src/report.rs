@@ -11,7 +11,7 @@ use control_model::{
     text::{printable, shortened},
 };
 
-use crate::{Input, Options, tree::Origin};
+use crate::input::{Input, Options, Origin};
 
 /// Bytes that a conversion may read or copy. References multiply a file as aliases do, and a value is handled several times.
 const MAX_WORK: usize = 8 * MAX_EXPANDED_BYTES;

@@ -1,6 +1,14 @@
 //! The tests' machine and assertions, and the properties that all formats share.
 
-use control_model::goal::{self, Application};
+use std::{
+    io,
+    path::{Path, PathBuf},
+};
+
+use control_model::{
+    goal::{self, Application, Tier},
+    name::Name,
+};
 
 use super::*;
 

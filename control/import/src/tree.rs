@@ -3,8 +3,6 @@
 use std::{
     cell::Cell,
     collections::{BTreeMap, BTreeSet},
-    path::PathBuf,
-    rc::Rc,
 };
 
 use control_model::{
@@ -16,44 +14,14 @@ use control_model::{
 };
 use serde_saphyr::granit_parser::{Event, Parser, ScalarStyle};
 
-use crate::{Input, Severity, report::Report};
+use crate::{
+    input::{Input, Origin},
+    report::{Report, Severity},
+};
 
 const MAX_PATH_BYTES: usize = 200;
 /// The work that a node counts for, beside its text.
 pub(crate) const NODE_BYTES: usize = 64;
-
-#[derive(Default)]
-pub(crate) struct File {
-    pub(crate) name: String,
-    pub(crate) folder: PathBuf,
-}
-
-#[derive(Clone, Default)]
-pub(crate) struct Origin {
-    pub(crate) file: Rc<File>,
-    pub(crate) line: u64,
-    pub(crate) path: Rc<str>,
-}
-
-impl Origin {
-    pub(crate) fn of(input: &Input) -> Self {
-        let file = File {
-            name: input.name.clone(),
-            folder: input.folder.clone(),
-        };
-        Self {
-            file: Rc::new(file),
-            ..Self::default()
-        }
-    }
-
-    pub(crate) fn at(&self, line: u64) -> Self {
-        Self {
-            line,
-            ..self.clone()
-        }
-    }
-}
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Usage {

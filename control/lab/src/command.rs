@@ -10,8 +10,8 @@ use crate::{
     down::{self, TeardownScope},
     enter,
     error::LabError,
-    faults::{self, Traffic},
-    folder::{Lab, ids},
+    faults,
+    folder::{Lab, Traffic},
     gateway, hello,
     mock::Mock,
     process,
@@ -392,12 +392,4 @@ fn list(format: Format) -> Result<(), LabError> {
         println!("{}", json!({ "items": items }));
     }
     Ok(())
-}
-
-/// The error for an ambiguous choice of lab.
-pub(crate) fn ambiguous(labs: &[Lab]) -> LabError {
-    LabError::WhichLab {
-        count: labs.len(),
-        ids: ids(labs),
-    }
 }

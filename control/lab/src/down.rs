@@ -19,11 +19,11 @@ use nix::{
 };
 
 use crate::{
-    command::ambiguous,
     error::LabError,
-    folder::Lab,
+    folder::{Lab, ambiguous},
     ip,
     process::{self, LabProcess},
+    process_id,
 };
 
 /// Timeout for killed processes to disappear.
@@ -140,7 +140,7 @@ pub(crate) fn kill_on(
     let killed: Vec<_> = process::of_lab(lab).into_iter().filter(chosen).collect();
     killed.iter().try_for_each(end)?;
     let start = Instant::now();
-    while let Some(left) = killed.iter().find(|found| process::lives(found.id)) {
+    while let Some(left) = killed.iter().find(|found| process_id::lives(found.id)) {
         if start.elapsed() > KILL_TIMEOUT {
             return Err(LabError::Failed {
                 what: format!("failed to kill the processes on {}", machines.join(", ")),
@@ -153,7 +153,7 @@ pub(crate) fn kill_on(
 }
 
 fn end(found: &LabProcess) -> Result<(), LabError> {
-    if !process::lives(found.id) {
+    if !process_id::lives(found.id) {
         return Ok(());
     }
     match kill(Pid::from_raw(found.id.pid), Signal::SIGKILL) {
@@ -211,7 +211,11 @@ fn remove_cgroup(dir: &Path) -> Result<(), LabError> {
                 if error.kind() == ErrorKind::ResourceBusy && start.elapsed() < KILL_TIMEOUT =>
             {
                 let members = fs::read_to_string(dir.join("cgroup.procs")).unwrap_or_default();
-                for id in members.lines().flat_map(str::parse).filter_map(process::of) {
+                for id in members
+                    .lines()
+                    .flat_map(str::parse)
+                    .filter_map(process_id::of)
+                {
                     // It may have ended meanwhile.
                     let _ = kill(Pid::from_raw(id.pid), Signal::SIGKILL);
                 }

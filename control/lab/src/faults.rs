@@ -1,44 +1,17 @@
 //! Breaks and mends a running lab's network.
 
-use std::{collections::BTreeSet, fmt};
+use std::collections::BTreeSet;
 
 use control_model::goal::Latency;
-use serde::{Deserialize, Serialize};
 
 use crate::{
     error::LabError,
     firewall,
-    folder::Lab,
+    folder::{Cut, Lab, Traffic},
     machines,
     spec::{GENERATIONS, Layout, Line, LineChange, Network, Site, Spec},
     tool::Tool,
 };
-
-/// Dropped traffic between two sites, or between one and all others.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Cut {
-    pub(crate) sites: BTreeSet<String>,
-    pub(crate) traffic: Traffic,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub(crate) enum Traffic {
-    All,
-    Udp,
-}
-
-impl fmt::Display for Cut {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let traffic = match self.traffic {
-            Traffic::All => "all traffic",
-            Traffic::Udp => "UDP",
-        };
-        let mut sites = self.sites.iter().map(String::as_str);
-        let [a, b] = [(); 2].map(|()| sites.next().unwrap_or("all other sites"));
-        write!(f, "{traffic} between {a} and {b}")
-    }
-}
 
 /// The named sites, if they exist and differ.
 fn chosen(spec: &Spec, names: &[String]) -> Result<BTreeSet<String>, LabError> {

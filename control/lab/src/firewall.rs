@@ -5,7 +5,7 @@
 
 use crate::{
     error::LabError,
-    faults::{Cut, Traffic},
+    folder::{Cut, Traffic},
     gateway::OUTBOUND_PROXY,
     spec::{Family, Kind, Network, PUBLIC_IPV4, Site, Spec},
     tool::Tool,

@@ -12,7 +12,7 @@
 
 use std::{
     collections::BTreeSet,
-    fs,
+    fmt, fs,
     hash::{BuildHasher, Hasher, RandomState},
     io::ErrorKind,
     path::{Path, PathBuf},
@@ -24,8 +24,7 @@ use weft_atomic_file::{AtomicFile, Fsync, Mode};
 
 use crate::{
     error::LabError,
-    faults::Cut,
-    process::{self, NetnsId, ProcessId},
+    process_id::{self, NetnsId, ProcessId},
     spec::Spec,
 };
 
@@ -56,6 +55,32 @@ pub(crate) struct Manifest {
     /// The network namespace in which the lab was made; `None` if the lab is isolated from it.
     #[serde(default)]
     pub(crate) host: Option<NetnsId>,
+}
+
+/// Dropped traffic between two sites, or between one and all others.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Cut {
+    pub(crate) sites: BTreeSet<String>,
+    pub(crate) traffic: Traffic,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Traffic {
+    All,
+    Udp,
+}
+
+impl fmt::Display for Cut {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let traffic = match self.traffic {
+            Traffic::All => "all traffic",
+            Traffic::Udp => "UDP",
+        };
+        let mut sites = self.sites.iter().map(String::as_str);
+        let [a, b] = [(); 2].map(|()| sites.next().unwrap_or("all other sites"));
+        write!(f, "{traffic} between {a} and {b}")
+    }
 }
 
 /// A program of the lab, running or not.
@@ -141,7 +166,9 @@ impl Lab {
     /// A lab is dead if its owner is gone, or it never got a manifest. An unreadable one may be another version's.
     pub(crate) fn is_dead(&self) -> bool {
         match self.manifest() {
-            Ok(manifest) => manifest.owner.is_some_and(|owner| !process::lives(owner)),
+            Ok(manifest) => manifest
+                .owner
+                .is_some_and(|owner| !process_id::lives(owner)),
             Err(_) if self.path(MANIFEST).exists() => false,
             Err(_) => {
                 let changed = fs::metadata(&self.dir).and_then(|it| it.modified());
@@ -235,6 +262,14 @@ impl Lab {
 pub(crate) fn ids(labs: &[Lab]) -> String {
     let ids: Vec<_> = labs.iter().map(|lab| lab.id.as_str()).collect();
     ids.join(", ")
+}
+
+/// The error for an ambiguous choice of lab.
+pub(crate) fn ambiguous(labs: &[Lab]) -> LabError {
+    LabError::WhichLab {
+        count: labs.len(),
+        ids: ids(labs),
+    }
 }
 
 /// Four letters and digits that start with a letter.

@@ -31,6 +31,7 @@ mod machines;
 mod mesh;
 mod mock;
 mod process;
+mod process_id;
 mod scenario;
 mod spec;
 mod status;

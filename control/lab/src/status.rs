@@ -12,8 +12,7 @@ use serde_json::{Value, json};
 
 use crate::{
     error::LabError,
-    faults::Cut,
-    folder::{Lab, Manifest},
+    folder::{Cut, Lab, Manifest},
     gateway::Forwarded,
     mesh,
     process::{self, LabProcess},

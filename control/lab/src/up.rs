@@ -23,6 +23,7 @@ use crate::{
     gateway::Forwarded,
     interrupt, machines, mesh,
     process::{self, LabProcess, OWN_NETNS},
+    process_id,
     spec::{Layout, Spec},
     status,
     tool::Tool,
@@ -66,7 +67,7 @@ pub(crate) fn create(options: Options) -> Result<Lab, LabError> {
     let own = i32::try_from(std::process::id()).ok();
     let mut manifest = Manifest {
         spec: options.spec.clone(),
-        owner: options.owner.or(own).and_then(process::of),
+        owner: options.owner.or(own).and_then(process_id::of),
         binaries: options.binaries.clone(),
         programs: Vec::new(),
         cuts: Vec::new(),

@@ -1,8 +1,7 @@
-//! The console's options, and the certificate that the token listener shows to browsers.
+//! The console's names, and the certificate that the token listener shows to browsers.
 
 use std::{
     error::Error,
-    path::PathBuf,
     sync::{Arc, PoisonError, RwLock},
     time::Duration,
 };
@@ -15,29 +14,15 @@ use rustls::{
     server::{ClientHello, ResolvesServerCert},
     sign::CertifiedKey,
 };
-use weft_console::{Assets, Site};
+use weft_console::Site;
 use weft_identity::{SERVER_NAME, check_secret_mode};
 
-use crate::{LeadError, Options};
+use crate::{
+    error::LeadError,
+    options::{CertificateFiles, Options},
+};
 
 const RELOAD_INTERVAL: Duration = Duration::from_secs(2);
-
-/// The console on the token listener.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct ConsoleOptions {
-    pub assets: Assets,
-    /// Host names at which it is served, besides the lead's own.
-    pub hosts: Vec<String>,
-    /// Without it, browsers get the lead's certificate.
-    pub certificate: Option<CertificateFiles>,
-}
-
-/// Paths of PEM files.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct CertificateFiles {
-    pub chain: PathBuf,
-    pub key: PathBuf,
-}
 
 pub(crate) fn site(options: &Options) -> Site {
     let advertised = options.hosts.get(&options.name);

@@ -6,7 +6,7 @@
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use crate::{
-    LeadError,
+    error::LeadError,
     listener::{CONNECTIONS, CONNECTIONS_BY_TOKEN},
 };
 

@@ -15,19 +15,18 @@
 
 mod console;
 mod descriptors;
+mod error;
 #[cfg(feature = "fuzzed")]
 pub mod fuzzed;
 mod health;
 mod listener;
+mod options;
 mod own_address;
 mod pod;
 mod replacement;
 mod running;
 
-use std::{
-    collections::BTreeMap, net::SocketAddr, num::NonZeroU32, path::PathBuf, sync::Arc,
-    time::Duration,
-};
+use std::{collections::BTreeMap, net::SocketAddr, sync::Arc};
 
 use control_raft::DataDir;
 pub use control_raft::{
@@ -38,7 +37,7 @@ use control_state::meta::Mesh;
 use netmanager_api::beat;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
-use weft_identity::{Credentials, IdentityError, Role};
+use weft_identity::{Credentials, Role};
 pub use weft_lead_access::{dial, limits::REQUESTS, oidc::OidcError, shares::Share};
 use weft_lead_access::{
     dial::Connections,
@@ -46,7 +45,7 @@ use weft_lead_access::{
     oidc::Provider,
 };
 pub use weft_lead_authority as authority;
-use weft_lead_authority::{AuthorityError, MeshFile};
+use weft_lead_authority::MeshFile;
 use weft_lead_leader::founders;
 pub use weft_lead_leader::{join::Join, lifecycle::Settings};
 use weft_relay::{Relay, RelayThread};
@@ -57,8 +56,9 @@ use crate::{
     own_address::OwnAddress,
 };
 pub use crate::{
-    console::{CertificateFiles, ConsoleOptions},
+    error::LeadError,
     listener::server_names::NODES_OF,
+    options::{CertificateFiles, ConsoleOptions, Options},
     pod::PodOptions,
     replacement::Replacement,
     running::Running,
@@ -66,154 +66,6 @@ pub use crate::{
 
 /// A lead's database, in its folder.
 pub const DATABASE: &str = control_raft::FILE;
-
-#[derive(Clone, Debug)]
-pub struct Options {
-    /// Its name; must be the one in its certificate.
-    pub name: String,
-    /// The data directory.
-    pub data: PathBuf,
-    /// The directory with its certificate and key.
-    pub credentials: PathBuf,
-    pub listen: SocketAddr,
-    /// The address for the other leads; defaults to `listen`.
-    pub advertise: Option<SocketAddr>,
-    /// Set in a pod of the Helm chart.
-    pub pod: Option<PodOptions>,
-    /// Further DNS names and IP addresses by which ordinary HTTPS clients verify it.
-    pub tls_sans: Vec<String>,
-    /// Address of the token listener.
-    pub tokens: Option<SocketAddr>,
-    pub metrics: Option<SocketAddr>,
-    /// Address of `GET /readyz`.
-    pub health: Option<SocketAddr>,
-    /// The OIDC configuration file for the token listener.
-    pub oidc: Option<PathBuf>,
-    pub console: ConsoleOptions,
-    /// The mesh file; only used by the first command of the log.
-    pub mesh: Option<PathBuf>,
-    /// Every lead of the group, this one among them; only used on the first start of a new group.
-    pub peers: BTreeMap<String, SocketAddr>,
-    /// Leads of a group that this one joins; only used on a first start.
-    pub join: BTreeMap<String, SocketAddr>,
-    /// `HOST:PORT` by lead name, tried when a lead does not answer at its known address.
-    pub hosts: BTreeMap<String, String>,
-    /// The clusters' lease; only used by the first command of the log.
-    pub lease: Duration,
-    pub timers: Timers,
-    /// Disk space in bytes below which changes are refused. Default: 256 MiB, or a twentieth of a smaller disk.
-    pub reserve: Option<u64>,
-    /// Rate limit per user, token or agent.
-    pub requests_per_second: NonZeroU32,
-    /// The namespaces in which clusters may export Services and keep goals.
-    pub shares: Vec<Share>,
-    /// The time after its expiry for which an agent or a node may renew its certificate.
-    pub renew_expired_for: Duration,
-    /// `None` turns the relay on its port off.
-    pub relay: Option<weft_relay::Limits>,
-}
-
-#[derive(Debug, thiserror::Error)]
-pub enum LeadError {
-    #[error("failed to load the credentials in {}", dir.display())]
-    Credentials {
-        dir: PathBuf,
-        #[source]
-        source: IdentityError,
-    },
-    #[error(
-        "the certificate is {found}, not lead {name:?}: issue one with weft cert issue --role lead --name {name}"
-    )]
-    OtherRole { found: String, name: String },
-    #[error(transparent)]
-    Mesh(#[from] AuthorityError),
-    #[error(transparent)]
-    Oidc(#[from] OidcError),
-    #[error(
-        "--console-cert {} and --console-key {} must be a certificate and its private key in PEM: {reason}",
-        files.chain.display(),
-        files.key.display()
-    )]
-    ConsoleCertificate {
-        files: CertificateFiles,
-        reason: String,
-    },
-    #[error(
-        "the mesh file is for mesh {file:?}, but the certificate is for {certificate:?}; take --mesh and the certificate from the same weft init"
-    )]
-    OtherMesh { file: String, certificate: String },
-    #[error(
-        "--peer {name}={listed} differs from --advertise {advertised}: the other leads would not find this lead; give both the same address"
-    )]
-    OtherAddress {
-        name: String,
-        listed: SocketAddr,
-        advertised: SocketAddr,
-    },
-    #[error("failed to listen on {address}")]
-    Listen {
-        address: SocketAddr,
-        #[source]
-        source: std::io::Error,
-    },
-    #[error(
-        "this process may open {limit} files, and a lead needs {needed}, {wanted} to hold every connection: raise the hard limit (LimitNOFILE= of systemd, ulimit -Hn)"
-    )]
-    Descriptors {
-        limit: u64,
-        needed: u64,
-        wanted: u64,
-    },
-    #[error("failed to start the relay's thread")]
-    Relay(#[source] std::io::Error),
-    #[error(transparent)]
-    Start(#[from] StartError),
-    /// Raft cannot go on, mostly because the disk failed.
-    #[error(
-        "raft stopped: {0}; check the disk, and restart the lead; if the disk is bad, replace the lead (operations/recovery.md)"
-    )]
-    Stopped(String),
-    #[error(transparent)]
-    Full(Full),
-    #[error("{damaged}; {replacement}")]
-    Damaged {
-        damaged: Damaged,
-        replacement: Box<Replacement>,
-    },
-    #[error(
-        "lead {name} (member {id}) was removed from the group: to bring it back, start it with an empty --data directory and run weft lead add"
-    )]
-    Removed { name: String, id: u64 },
-    #[error(
-        "--data holds no data, but lead {witness} knows that this lead has run: --peer would let it vote without its log; correct --data, or mount its disk; if the data are lost, {replacement}"
-    )]
-    LostData {
-        witness: String,
-        replacement: Box<Replacement>,
-    },
-}
-
-impl LeadError {
-    /// Adds recovery instructions to an error about damaged data.
-    fn with(self, replacement: impl FnOnce() -> Replacement) -> Self {
-        match self {
-            Self::Start(StartError::Damaged(damaged)) => Self::Damaged {
-                damaged,
-                replacement: Box::new(replacement()),
-            },
-            other => other,
-        }
-    }
-
-    /// Whether starting it again can change nothing: another member must take its place.
-    #[must_use]
-    pub fn is_final(&self) -> bool {
-        matches!(
-            self,
-            Self::Damaged { .. } | Self::Removed { .. } | Self::LostData { .. }
-        )
-    }
-}
 
 /// Runs a lead until `shutdown`, at which a leader first transfers its leadership.
 ///

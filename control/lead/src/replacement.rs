@@ -2,7 +2,9 @@
 
 use std::{collections::BTreeMap, fmt, net::SocketAddr, path::PathBuf};
 
-use crate::{ConsoleOptions, Options};
+use weft_lead_access::shares::Share;
+
+use crate::options::{ConsoleOptions, Options};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Replacement {
@@ -18,7 +20,7 @@ pub struct Replacement {
     health: Option<SocketAddr>,
     oidc: Option<PathBuf>,
     console: ConsoleOptions,
-    shares: Vec<crate::Share>,
+    shares: Vec<Share>,
     /// The other leads, as far as they are known.
     others: BTreeMap<String, SocketAddr>,
 }

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
 
 use axum::{Extension, Router};
-use control_raft::{Cause, FailureSignal, Replica, World};
+use control_raft::{Cause, FailureSignal, Replica, StartError, World};
 use control_state::base::KnowledgeBase;
 use netmanager_api::metrics;
 use tokio::{
@@ -27,9 +27,12 @@ use weft_lead_users::{api::Users, watches::Watches};
 use weft_relay::RelayThread;
 
 use crate::{
-    LeadError, Options, PodOptions, StartError, health,
+    error::LeadError,
+    health,
     listener::{self, LeadRelay},
+    options::Options,
     own_address::OwnAddress,
+    pod::PodOptions,
 };
 
 /// Timeout for the tasks to stop.

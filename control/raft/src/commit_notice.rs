@@ -4,7 +4,10 @@
 use openraft::{RaftMetrics, ServerState, raft::AppendEntriesRequest};
 use serde::{Deserialize, Serialize};
 
-use crate::{LogId, Member, Vote, group::Group};
+use crate::{
+    group::{Group, GroupStatus},
+    type_config::{LogId, Member, Vote},
+};
 
 /// The leader's vote and the last entry that it has applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -41,6 +44,13 @@ impl CommitNotice {
         if let Err(error) = group.raft.append_entries(message).await {
             tracing::debug!(%error, "failed to apply the leader's commit index");
         }
+    }
+}
+
+impl GroupStatus<'_> {
+    /// Returns `None` unless this lead is the leader.
+    pub fn word(self) -> Option<CommitNotice> {
+        CommitNotice::of(self.metrics)
     }
 }
 

@@ -12,10 +12,10 @@
 //! A write returns once it is durable. Only `committed` may be lost: it is written with the next entries, and the
 //! leader knows it. A corrupt database is refused and left untouched ([`header`]).
 
-pub(crate) mod audit;
 pub(crate) mod failure;
 pub(crate) mod header;
 pub(crate) mod space;
+pub(crate) mod storage;
 
 mod layout;
 mod seal;
@@ -31,15 +31,13 @@ use serde::{Serialize, de::DeserializeOwned};
 use tokio::sync::oneshot;
 
 use crate::{
-    decode,
+    codec::{decode, encode},
     disk::{
         failure::{Cause, FailureSignal, Flaw},
         layout::{LOG, SNAPSHOT, VALUES},
         seal::RecordKey,
+        storage::Storage,
     },
-    encode,
-    log::cache::ByteBudget,
-    world::Storage,
 };
 
 /// Key of the index after the last entry that was written and not truncated.
@@ -336,6 +334,34 @@ impl Disk {
     pub(crate) fn write_identity(&self, id: u64, name: &str) -> Result<(), DiskError> {
         let put = put("identity", &(id, name))?;
         self.write_once(vec![put])
+    }
+}
+
+/// Limits the encoded bytes of one read. The first entry is always admitted.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ByteBudget {
+    left: usize,
+    is_empty: bool,
+}
+
+impl ByteBudget {
+    pub(crate) fn new(bytes: usize) -> Self {
+        Self {
+            left: bytes,
+            is_empty: true,
+        }
+    }
+
+    pub(crate) fn unlimited() -> Self {
+        Self::new(usize::MAX)
+    }
+
+    /// Charges an entry of `size` bytes and returns whether it is admitted.
+    pub(crate) fn takes(&mut self, size: usize) -> bool {
+        let fits = self.left.checked_sub(size);
+        let is_first = std::mem::take(&mut self.is_empty);
+        self.left = fits.unwrap_or(0);
+        fits.is_some() || is_first
     }
 }
 

@@ -10,10 +10,8 @@ use openraft::{
 use serde::{Serialize, de::DeserializeOwned};
 
 use crate::{
-    Pulse, Types, decode, encode,
-    lease::{election::PreVote, handover::Stand},
-    members::About,
-    snapshot::transfer::Answer,
+    Pulse, decode, election::PreVote, encode, handover::Stand, members::About,
+    snapshot::transfer::Answer, type_config::Types,
 };
 
 /// Decodes `bytes` as each peer request and response. Returns whether they are the canonical encoding of any.

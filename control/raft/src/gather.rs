@@ -2,10 +2,11 @@
 
 use std::{ops::AddAssign, time::Duration};
 
-use control_state::command::Command;
+use control_state::{command::Command, outcome::Outcome};
+use serde::{Deserialize, Serialize};
 use tokio::{sync::mpsc, time::timeout};
 
-use crate::propose::Done;
+use crate::codec::size;
 
 /// Maximum number of queued callers.
 pub const QUEUE: usize = 4096;
@@ -16,6 +17,15 @@ const BATCH: BatchSize = BatchSize {
     commands: 256,
     bytes: 256 << 10,
 };
+
+/// The result of committed commands.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Done {
+    /// The entry's index.
+    pub index: u64,
+    /// One per command, in order.
+    pub outcomes: Vec<Outcome>,
+}
 
 /// The size of a batch. It is limited because a lead does nothing else while it writes or reads one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -29,7 +39,7 @@ impl BatchSize {
         Self {
             commands: commands.len(),
             // A command that cannot be encoded fails later, when it is written.
-            bytes: commands.iter().filter_map(|it| crate::size(it).ok()).sum(),
+            bytes: commands.iter().filter_map(|it| size(it).ok()).sum(),
         }
     }
 

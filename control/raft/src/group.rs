@@ -12,7 +12,7 @@ use openraft::{
 };
 use tokio::{sync::watch, time::Instant};
 
-use crate::{LogId, Member, Raft, commit_notice::CommitNotice, lease::Grants};
+use crate::type_config::{LogId, Member, Raft};
 
 type Metrics = RaftMetrics<u64, Member>;
 
@@ -27,7 +27,7 @@ pub struct Group {
 /// The group as this lead sees it now.
 #[derive(Clone, Copy, Debug)]
 pub struct GroupStatus<'a> {
-    metrics: &'a Metrics,
+    pub(crate) metrics: &'a Metrics,
     began_at: Option<LogId>,
 }
 
@@ -223,13 +223,6 @@ impl GroupStatus<'_> {
         self.leads() && voters.all(|id| id == self.metrics.id)
     }
 
-    /// Whether this leader holds its lease: a majority's promises still run, so no other leader can have been elected.
-    pub fn has_majority(self, grants: &Grants) -> bool {
-        let membership = self.metrics.membership_config.membership();
-        let voters = membership.get_joint_config();
-        grants.are_held(self.metrics.vote, self.metrics.id, voters, Instant::now())
-    }
-
     pub fn term(self) -> u64 {
         self.metrics.current_term
     }
@@ -245,11 +238,6 @@ impl GroupStatus<'_> {
     pub fn members(self) -> Vec<(u64, Member)> {
         let nodes = self.metrics.membership_config.nodes();
         nodes.map(|(id, member)| (*id, member.clone())).collect()
-    }
-
-    /// Returns `None` unless this lead is the leader.
-    pub fn word(self) -> Option<CommitNotice> {
-        CommitNotice::of(self.metrics)
     }
 
     /// Index of the last entry in the log.

@@ -19,8 +19,6 @@
 //! A leader that hands over ends its own lease: it accepts no more changes and votes for its successor at once. The
 //! other voters keep their promises.
 
-pub(crate) mod election;
-pub(crate) mod handover;
 pub(crate) mod pace;
 pub(crate) mod timers;
 pub(crate) mod voter;
@@ -35,7 +33,7 @@ use std::{
 
 use tokio::time::Instant;
 
-use crate::Vote;
+use crate::{group::GroupStatus, type_config::Vote};
 
 /// A voter's promise not to vote.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -128,6 +126,15 @@ impl Grants {
             let grant = voters.iter().filter(|id| **id == own || by(id));
             2 * grant.count() > voters.len()
         })
+    }
+}
+
+impl GroupStatus<'_> {
+    /// Whether this leader holds its lease: a majority's promises still run, so no other leader can have been elected.
+    pub fn has_majority(self, grants: &Grants) -> bool {
+        let membership = self.metrics.membership_config.membership();
+        let voters = membership.get_joint_config();
+        grants.are_held(self.metrics.vote, self.metrics.id, voters, Instant::now())
     }
 }
 

@@ -11,14 +11,17 @@
 //! gives them their meaning. It opens no socket: the caller supplies a [`Wire`] and passes requests to the [`Server`].
 #![forbid(unsafe_code)]
 
+mod audit;
 mod batch;
 mod codec;
 mod commit_notice;
 mod disk;
+mod election;
 #[cfg(feature = "fuzzed")]
 pub mod fuzzed;
 mod gather;
 mod group;
+mod handover;
 mod lease;
 mod log;
 mod log_time;
@@ -28,17 +31,14 @@ mod net;
 mod propose;
 mod recover;
 mod replica;
+mod server;
 mod snapshot;
 mod start;
 #[cfg(test)]
 mod tests;
+mod type_config;
 mod world;
 
-use std::io::Cursor;
-
-use control_state::outcome::Outcome;
-
-use crate::{batch::SharedBatch, machine::Machine};
 pub use crate::{
     codec::{decode, encode, size},
     commit_notice::CommitNotice,
@@ -47,44 +47,29 @@ pub use crate::{
         failure::{Cause, Damaged, FailureSignal, Flaw, Full, Quarantine},
         header::examine,
         space::{DiskReserve, Space, rounded},
+        storage::{FILE, Storage},
     },
-    gather::{BatchSize, QUEUE, gather, pieces, share},
+    election::{Election, PRE_VOTE},
+    gather::{BatchSize, Done, QUEUE, gather, pieces, share},
     group::{Change, Ended, Group, GroupStatus, StatusWatch, Unchanged},
+    handover::{HandOver, STAND},
     lease::{
         Grants,
-        election::{Election, PRE_VOTE},
-        handover::{HandOver, STAND},
         pace::{PULSE, Pace, PaceReport, Pulse},
         timers::Timers,
     },
-    members::{About, Member, MemberError, PodSite, Roster, Seat, Step, agreed_level},
+    members::{About, MemberError, PodSite, Roster, Seat, Step, agreed_level},
     net::{
         Network, PostError,
         link::APPEND,
         moves::{Hosts, Moves},
-        server::Server,
     },
-    propose::{Done, Log, ProposeError, Proposer},
+    propose::{Log, ProposeError, Proposer},
     recover::{RecoverError, Recovery, Survivor},
     replica::Replica,
+    server::Server,
     snapshot::checkpoint::{Checkpoint, CheckpointLog, Checkpoints},
     start::{Compaction, Start, StartError, Started, members_in, start},
-    world::{Boxed, Clock, DataDir, DialError, FILE, Storage, Wire, Work, WorkerPool, World},
+    type_config::{Boxed, Member},
+    world::{Clock, DataDir, DialError, Wire, Work, WorkerPool, World},
 };
-
-openraft::declare_raft_types!(
-    pub(crate) Types:
-        D = SharedBatch,
-        R = Vec<Outcome>,
-        NodeId = u64,
-        Node = Member,
-        SnapshotData = Cursor<Vec<u8>>,
-);
-
-type Raft = openraft::Raft<Types>;
-type Entry = openraft::Entry<Types>;
-type LogId = openraft::LogId<u64>;
-type Membership = openraft::Membership<u64, Member>;
-type SnapshotMeta = openraft::SnapshotMeta<u64, Member>;
-type StoredMembership = openraft::StoredMembership<u64, Member>;
-type Vote = openraft::Vote<u64>;

@@ -20,17 +20,17 @@ use openraft::{
 use tokio::sync::watch;
 
 use crate::{
-    Entry, LogId, Types, Vote,
-    disk::{Disk, DiskError, Write, put},
-    encode,
+    codec::encode,
+    disk::{ByteBudget, Disk, DiskError, Write, put},
     log::{
-        cache::{ByteBudget, EntryCache},
+        cache::EntryCache,
         compact::LogSize,
         reader::ProbingReader,
         writer::{LogWriter, Quorums, UnflushedLog},
     },
     machine::Machine,
     snapshot::StoredSnapshot,
+    type_config::{Entry, LogId, Types, Vote},
 };
 
 /// Maximum bytes of entries in one message, unless a single entry is larger. This takes a few milliseconds to send on a

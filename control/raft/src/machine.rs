@@ -14,13 +14,14 @@ use openraft::{
 use tokio::sync::watch;
 
 use crate::{
-    Entry, LogId, SnapshotMeta, StoredMembership, Types, decode,
+    codec::decode,
     disk::{Disk, DiskError},
     replica::Replica,
     snapshot::{
         self, SnapshotStore, StoredSnapshot, checkpoint::CheckpointLog, packed::PackedSnapshot,
         transfer,
     },
+    type_config::{Entry, LogId, SnapshotMeta, StoredMembership, Types},
 };
 
 type Result<T> = std::result::Result<T, StorageError<u64>>;

@@ -9,50 +9,22 @@
 //! was added, offset past the founding members' ids. A lead that lost its disk is therefore never mistaken for its
 //! former self.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    net::SocketAddr,
-};
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    DiskReserve, LogId, Membership, PaceReport, group::Group, snapshot::checkpoint::Checkpoints,
+    disk::space::DiskReserve,
+    group::Group,
+    lease::pace::PaceReport,
+    snapshot::checkpoint::Checkpoints,
+    type_config::{LogId, Member, Membership},
 };
 
 /// The highest id reserved for founding members.
 pub(crate) const FORMED: u64 = 64;
 /// A learner at most this many entries behind counts as caught up: the next message brings it the rest.
 const CAUGHT_UP: u64 = 64;
-
-/// A lead as the group knows it.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Member {
-    /// The name in its certificate.
-    pub name: String,
-    /// The address at which its peers reach it.
-    pub address: SocketAddr,
-    /// The member that leaves once this one is a voter.
-    #[serde(default)]
-    pub replaces: Option<u64>,
-}
-
-impl Member {
-    /// A member that replaces no other.
-    pub fn new(name: &str, address: SocketAddr) -> Self {
-        Self {
-            name: name.to_owned(),
-            address,
-            replaces: None,
-        }
-    }
-}
-
-impl Default for Member {
-    fn default() -> Self {
-        Self::new("", SocketAddr::from(([0, 0, 0, 0], 0)))
-    }
-}
 
 /// A member, as the leader sees it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -10,7 +10,6 @@
 
 pub(crate) mod link;
 pub(crate) mod moves;
-pub(crate) mod server;
 
 use std::{
     collections::BTreeSet,
@@ -30,11 +29,13 @@ use serde::{Serialize, de::DeserializeOwned};
 use tokio::time::Instant;
 
 use crate::{
-    DialError, Grants, LogId, Member, Pace, Vote, decode, encode,
+    codec::{decode, encode},
+    lease::{Grants, pace::Pace},
     log::writer::{DiskStallError, UnflushedLog},
     net::moves::{Hosts, Moves},
     snapshot::transfer::SentOffsets,
-    world::Wire,
+    type_config::{LogId, Member, Vote},
+    world::{DialError, Wire},
 };
 
 /// Query parameter with the id of the member that a Raft message is for.

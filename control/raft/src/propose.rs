@@ -20,21 +20,12 @@ use tokio::{
 };
 
 use crate::{
-    gather::{BatchSize, GATHER, QUEUE, share},
+    gather::{BatchSize, Done, GATHER, QUEUE, share},
     group::Group,
 };
 
 /// The commit timeout, after which callers get [`ProposeError::Unknown`].
 const COMMIT: Duration = Duration::from_secs(5);
-
-/// The result of committed commands.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Done {
-    /// The entry's index.
-    pub index: u64,
-    /// One per command, in order.
-    pub outcomes: Vec<Outcome>,
-}
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum ProposeError {

@@ -7,17 +7,18 @@
 use std::{path::PathBuf, sync::Arc};
 
 use crate::{
-    Entry, LogId, Member, Membership, SnapshotMeta, StoredMembership, Vote,
+    audit::audit,
     disk::{
         Disk, DiskError, Write,
-        audit::audit,
         failure::{Cause, Damaged},
         put,
+        storage::FILE,
     },
     machine::Machine,
     replica::Replica,
     snapshot::{self, packed::PackedSnapshot},
-    world::{DataDir, FILE},
+    type_config::{Entry, LogId, Member, Membership, SnapshotMeta, StoredMembership, Vote},
+    world::DataDir,
 };
 
 /// A summary of the surviving lead's data.

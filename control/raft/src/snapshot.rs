@@ -21,9 +21,9 @@ use tokio::{
 };
 
 use crate::{
-    LogId, SnapshotMeta,
     disk::{Disk, DiskError, Write, failure::Flaw, put},
     snapshot::packed::{PackedSnapshot, unpack},
+    type_config::{LogId, SnapshotMeta},
 };
 
 pub(crate) const META: &str = "snapshot_meta";

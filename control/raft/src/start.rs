@@ -5,20 +5,27 @@ use std::{collections::BTreeMap, net::SocketAddr, sync::Arc};
 use openraft::{Config, EntryPayload, SnapshotPolicy, storage::RaftLogStorage};
 
 use crate::{
-    Boxed, Cause, CheckpointLog, Damaged, DiskError, Election, Entry, FailureSignal, Full, Group,
-    Machine, Member, Membership, Network, Quarantine, Raft, Replica, Server, SnapshotMeta, Storage,
-    Timers, decode,
+    audit::{LogSummary, audit},
+    codec::decode,
     disk::{
-        Disk,
-        audit::{LogSummary, audit},
+        Disk, DiskError,
+        failure::{Cause, Damaged, FailureSignal, Full, Quarantine},
+        storage::Storage,
     },
-    lease::voter::Voter,
+    election::Election,
+    group::Group,
+    lease::{timers::Timers, voter::Voter},
     log::{
         LogOwner, LogStore,
         compact::{follow_rises, keep_small},
         writer::Quorums,
     },
-    snapshot::{self, transfer::CHUNK},
+    machine::Machine,
+    net::Network,
+    replica::Replica,
+    server::Server,
+    snapshot::{self, checkpoint::CheckpointLog, transfer::CHUNK},
+    type_config::{Boxed, Entry, Member, Membership, Raft, SnapshotMeta},
 };
 
 /// Thresholds for log compaction.

@@ -15,11 +15,14 @@ use openraft::{
     testing::{StoreBuilder, Suite},
 };
 
-use super::*;
+use super::{machine::Machine, *};
 use crate::{
-    disk::{Disk, audit::audit},
+    audit::audit,
+    batch::SharedBatch,
+    disk::Disk,
     log::{LogOwner, LogStore, compact::LogSize},
     start::{members, own_id},
+    type_config::{Entry, LogId, Types, Vote},
 };
 
 pub(crate) fn log_id(term: u64, leader: u64, index: u64) -> LogId {

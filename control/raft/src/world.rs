@@ -14,12 +14,10 @@
 use std::{
     fmt,
     fs::{self, File, Permissions},
-    future::Future,
     io,
     net::SocketAddr,
     os::unix::fs::PermissionsExt,
     path::{Path, PathBuf},
-    pin::Pin,
     sync::Arc,
     time::{SystemTime, UNIX_EPOCH},
 };
@@ -29,40 +27,19 @@ use http::{Request, StatusCode};
 use redb::{Builder, Database, backends::FileBackend};
 use tokio::sync::oneshot;
 
-use crate::{DiskError, Flaw, Space, examine};
+use crate::{
+    disk::{
+        DiskError,
+        failure::Flaw,
+        header::examine,
+        space::Space,
+        storage::{FILE, Storage},
+    },
+    type_config::Boxed,
+};
 
 /// The transport error of a request that got no response.
 pub type DialError = Box<dyn std::error::Error + Send + Sync>;
-
-pub type Boxed<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
-
-/// Holds the database and runs its blocking work. `Display` shows its location.
-pub trait Storage: fmt::Debug + fmt::Display + Send + Sync {
-    /// Opens the database, creating it if it is missing.
-    ///
-    /// # Errors
-    /// The database cannot be created, or is corrupt.
-    fn open(&self, builder: &Builder) -> Result<Database, DiskError>;
-
-    /// Runs work that blocks on the disk.
-    fn run(&self, work: Box<dyn FnOnce() + Send>) -> Boxed<'static, ()>;
-
-    /// The directory for files beside the database, if there is one.
-    fn folder(&self) -> Option<&Path> {
-        None
-    }
-
-    /// Free and total space. Unlimited by default.
-    ///
-    /// # Errors
-    /// The file system cannot be queried.
-    fn space(&self) -> io::Result<Space> {
-        Ok(Space {
-            free: u64::MAX,
-            total: u64::MAX,
-        })
-    }
-}
 
 /// The transport to the other leads.
 pub trait Wire: fmt::Debug + Send + Sync {
@@ -168,9 +145,6 @@ pub struct World {
     pub clock: Clock,
     pub aside: WorkerPool,
 }
-
-/// The database's file name.
-pub const FILE: &str = "lead.redb";
 
 /// A local directory that holds `lead.redb`.
 #[derive(Clone, Debug)]

@@ -15,10 +15,33 @@ use netmanager_api::relay::{Frame, Peers};
 use tokio::sync::Notify;
 
 use crate::{
-    Limits,
     outbox::Outbox,
     rate::{TokenBucket, Usage},
 };
+
+/// The default connection limit: 10,000 nodes, with headroom.
+pub const CONNECTIONS: usize = 16_384;
+
+/// By default, rates have no cap.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Limits {
+    /// Cap of all forwarded traffic, bits per second.
+    pub rate_bps: Option<NonZeroU64>,
+    /// Cap of the traffic that one node sends, bits per second.
+    pub node_rate_bps: Option<NonZeroU64>,
+    /// Further connections are closed.
+    pub connections: usize,
+}
+
+impl Default for Limits {
+    fn default() -> Self {
+        Self {
+            rate_bps: None,
+            node_rate_bps: None,
+            connections: CONNECTIONS,
+        }
+    }
+}
 
 pub(crate) type ConnectionId = u64;
 

@@ -1,5 +1,7 @@
 //! Admits connections: the limits, the TLS handshake and the role.
 
+mod connection;
+
 use std::{
     convert::Infallible,
     io,
@@ -29,7 +31,7 @@ use weft_identity::{
     CertificateInfo, Credentials, IdentityError, RevokedList, Role, VerifiedStream,
 };
 
-use crate::{Limits, connection, router::Router};
+use crate::router::{Limits, Router};
 
 /// Back-off after a failed accept.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);

@@ -35,9 +35,14 @@ use tokio::{
 use tokio_rustls::{TlsConnector, client::TlsStream};
 use tokio_stream::{StreamExt, wrappers::IntervalStream};
 use tonic::{Status, transport::Endpoint};
-use weft_identity::{CertificateInfo, Credentials, RevokedList, Role, SERVER_NAME, VerifiedStream};
+use weft_identity::{
+    CertificateInfo, Credentials, IdentityError, RevokedList, Role, SERVER_NAME, VerifiedStream,
+};
 
-use crate::{Limits, Relay, RelayError, listen};
+use crate::{
+    router::Limits,
+    server::{Relay, listen},
+};
 
 /// Limit of the wait for a lead's first answer, for which it asks the leader.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
@@ -77,6 +82,28 @@ impl Listeners {
             metrics: metrics.map(bind).transpose()?,
         })
     }
+}
+
+#[derive(Debug, thiserror::Error)]
+pub enum RelayError {
+    #[error("failed to load the credentials in {}", dir.display())]
+    Credentials {
+        dir: PathBuf,
+        #[source]
+        source: IdentityError,
+    },
+    #[error("the certificate is {0}, not a relay's: issue one with weft cert issue --role relay")]
+    OtherRole(String),
+    #[error("--advertise names {count} addresses: give 1 to {limit}")]
+    Addresses { count: usize, limit: usize },
+    #[error("--lead is missing: name at least one lead as HOST:PORT")]
+    NoLead,
+    #[error("failed to listen on {address}")]
+    Listen {
+        address: SocketAddr,
+        #[source]
+        source: io::Error,
+    },
 }
 
 /// Runs a relay until the future is dropped.

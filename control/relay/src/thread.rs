@@ -12,7 +12,7 @@ use tokio::{
 };
 use tokio_rustls::StartHandshake;
 
-use crate::Relay;
+use crate::server::Relay;
 
 /// A busy thread at this level gets two thirds of the time of a normal one (sched(7)). With much less, a busy lead
 /// delays relayed probes until their peers count as unreachable.

@@ -15,12 +15,13 @@ use weft_identity::fingerprints_of_file;
 use weft_lead::authority::seal;
 
 use crate::{
-    admin::security::random_secret,
     client::{ApiRequest, Leads},
-    host::join::settings::LEAD_ENV,
+    credentials::random_secret,
 };
 
 const HOST_CA: &str = "/etc/weft/ca";
+/// The settings of that lead, beside its CA.
+const HOST_ENV: &str = "lead.env";
 /// Flags of `weft lead` that protect nothing unless all leads have them.
 const SHARED_FLAGS: [&str; 2] = ["--renew-expired-for", "--no-relay"];
 
@@ -84,7 +85,7 @@ impl AsLead {
             join.authorities.contains(&signer),
             "{source} holds the CA of another mesh: give --ca-dir or --kube-context"
         );
-        let own = fs::read_to_string(dir.with_file_name(LEAD_ENV.name))
+        let own = fs::read_to_string(dir.with_file_name(HOST_ENV))
             .ok()
             .filter(|_| dir != copy.path());
         let options = own

@@ -23,8 +23,9 @@ use serde_json::{Value, json};
 use weft_identity::is_node_name;
 
 use crate::{
-    admin::security::{keep_secret, random_secret},
+    admin::security::keep_secret,
     client::{ApiRequest, IdempotencyArgs},
+    credentials::random_secret,
     daemon, show,
     user::Common,
 };

@@ -9,7 +9,12 @@ use control_api::http::{Changed, Drained, Lead as Shown, LeadAdded, LeadRequest,
 use control_model::name::Name;
 use netmanager_api::dial::HostPort;
 
-use crate::{admin::backup::Recover, client::ApiRequest, daemon, show, user::Common};
+use crate::{
+    admin::backup::Recover,
+    client::{ApiRequest, settled},
+    daemon, show,
+    user::Common,
+};
 
 /// Polling interval while a lead catches up.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -163,15 +168,6 @@ fn admit(common: &Common, request: &LeadRequest, wait: Option<Duration>) -> anyh
         );
         std::thread::sleep(POLL_INTERVAL);
     }
-}
-
-/// Whether member `id` votes, and whoever it replaces is gone.
-pub(crate) fn settled(leads: &[Shown], id: u64) -> bool {
-    let new = leads.iter().find(|lead| lead.id == id);
-    new.is_some_and(|new| {
-        let gone = |old: u64| leads.iter().all(|lead| lead.id != old);
-        new.role != "learner" && new.replaces.is_none_or(gone)
-    })
 }
 
 #[derive(Debug, Args)]

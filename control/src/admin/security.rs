@@ -15,16 +15,13 @@ use control_api::http::{
 };
 use control_model::name::Name;
 use weft_identity::{Access, CertificateInfo as Certificate, Identity, Role, fingerprint};
-use weft_lead::authority;
 
 use crate::{
     client::{ApiRequest, Refused},
+    credentials::random_secret,
     daemon, show,
     user::Common,
 };
-
-/// Bytes of a token's secret.
-const SECRET: usize = 32;
 
 /// Tokens for the control API, for tools that cannot have a certificate.
 #[derive(Debug, Subcommand)]
@@ -94,11 +91,6 @@ impl Create {
             self.common.answer(&ask, text)
         })
     }
-}
-
-/// A secret that nobody can guess, in hexadecimal digits.
-pub(crate) fn random_secret() -> anyhow::Result<String> {
-    Ok(hex::encode(authority::random::<SECRET>()?))
 }
 
 /// Writes the new, owner-only file of `--out`, whole or not at all.

@@ -17,10 +17,10 @@ use control_model::{
 };
 
 use crate::{
-    admin::publish,
     applications::{
         fleet,
         import::{ImportArgs, scratch, secrets},
+        publish,
         rollout::Wait,
         stop_order, upload,
     },

@@ -3,7 +3,7 @@
 use std::{
     collections::BTreeMap,
     env, fs,
-    io::{self, BufWriter, Read, Seek, Write},
+    io::{self, BufWriter, IsTerminal, Read, Seek, Write, stdin},
     path::{Path, PathBuf},
     rc::Rc,
 };
@@ -27,7 +27,6 @@ use weft_import::Build;
 use super::{builder::Builder, call, goals::File};
 use crate::{
     client::{ApiRequest, Leads},
-    host::image::open_archive,
     terminal::Progress,
     user::Common,
 };
@@ -338,4 +337,17 @@ impl Push {
         } = &upload;
         common.write(&upload.send(&common.leads)?, |_| format!("{name} is pushed to namespace {namespace}; a service that runs it already keeps its image until weft restart"))
     }
+}
+
+pub(crate) fn open_archive(file: &Path) -> anyhow::Result<Box<dyn Read>> {
+    if file == Path::new("-") {
+        ensure!(
+            !stdin().is_terminal(),
+            "standard input is a terminal: pipe an archive into it, or name a file"
+        );
+        return Ok(Box::new(stdin()));
+    }
+    let opened =
+        fs::File::open(file).with_context(|| format!("failed to open {}", file.display()))?;
+    Ok(Box::new(opened))
 }

@@ -27,7 +27,7 @@ use serde::{Deserialize, Serialize};
 use weft_atomic_file::{AtomicFile, Fsync, Mode};
 use weft_identity::fingerprint;
 
-use crate::user::Output;
+use crate::output::Output;
 
 /// Lead addresses and credentials.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Args, Serialize, Deserialize)]

@@ -1,20 +1,23 @@
 //! `weft image`: the container images of this host. It works on the store's files, beside a running agent or without one.
 
 use std::{
-    fs::{self, File},
-    io::{IsTerminal, Read, stdin},
+    fs,
     path::{Path, PathBuf},
     process::{self, ExitCode},
 };
 
-use anyhow::{Context, anyhow, bail, ensure};
+use anyhow::{Context, anyhow, bail};
 use clap::{Args, Subcommand};
 use control_model::goal::yaml;
 use serde::Deserialize;
 use serde_json::json;
 use weft_image::{Listed, Prune, Settings, Store, format_size};
 
-use crate::{applications::upload::Push, show, terminal, user::Output};
+use crate::{
+    applications::upload::{Push, open_archive},
+    show, terminal,
+    user::Output,
+};
 
 /// The file and the state directory of each of the package's units that runs instances.
 const UNITS: [(&str, &str); 2] = [
@@ -129,18 +132,6 @@ impl Images {
 pub(crate) fn serve_pull() -> anyhow::Result<()> {
     let is_done = weft_image::serve_pull() == ExitCode::SUCCESS;
     process::exit(if is_done { 0 } else { 1 })
-}
-
-pub(crate) fn open_archive(file: &Path) -> anyhow::Result<Box<dyn Read>> {
-    if file == Path::new("-") {
-        ensure!(
-            !stdin().is_terminal(),
-            "standard input is a terminal: pipe an archive into it, or name a file"
-        );
-        return Ok(Box::new(stdin()));
-    }
-    let opened = File::open(file).with_context(|| format!("failed to open {}", file.display()))?;
-    Ok(Box::new(opened))
 }
 
 fn table(images: &[Listed]) -> String {

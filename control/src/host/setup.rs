@@ -30,10 +30,11 @@ use crate::{
         context::{Context, Contexts},
         runtime,
     },
+    credentials::{ADMIN, admin_role},
     host::join::{
         cluster::ClusterOptions,
         host::{AGENT, Host, LEAD, NETMANAGER, NODE},
-        lead::{self, ADMIN, CA, LEAD_PORT, admin_role, lead_address},
+        lead::{self, CA, LEAD_PORT, lead_address},
         network,
         settings::{LEAD_ENV, Settings},
     },

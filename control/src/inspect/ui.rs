@@ -15,20 +15,13 @@ use anyhow::Context;
 use axum::{routing::any, serve::ListenerExt};
 use clap::Args;
 use tokio_util::sync::CancellationToken;
-use weft_console::{Assets, local};
+use weft_console::local;
 
 use self::proxy::Proxy;
 use crate::{
     client::{Leads, runtime},
-    daemon::end_on_signal,
+    daemon::{ASSETS, end_on_signal},
     terminal,
-};
-
-pub(crate) static ASSETS: Assets = Assets {
-    index: include_bytes!("../../console/dist/index.html.gz"),
-    script: include_bytes!("../../console/dist/console.js.gz"),
-    style: include_bytes!("../../console/dist/console.css.gz"),
-    icon: include_bytes!("../../console/dist/icon.svg.gz"),
 };
 
 #[derive(Debug, Args)]

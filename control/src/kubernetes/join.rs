@@ -22,7 +22,7 @@ use super::{
     member::Member,
     objects::{AGENT, AUTHORITY, LEADS, Objects, read, write},
 };
-use crate::{admin::security::random_secret, client::ApiRequest};
+use crate::{client::ApiRequest, credentials::random_secret};
 
 /// The lifetime of the token that the job makes for its own agent; longer than all waits for the lead.
 const TOKEN_MINUTES: u64 = 30;

@@ -30,7 +30,7 @@ use super::{
     group::{Group, service},
     objects::{Contents, Objects},
 };
-use crate::{admin::leads::settled, client::ApiRequest};
+use crate::client::{ApiRequest, settled};
 
 const STATEFUL_SET: &str = "weft-lead";
 const POD: &str = "weft-lead-0";

@@ -14,7 +14,7 @@ use weft_agent_driver::kubernetes_config::NetworkPolicies;
 use weft_identity::Role;
 use weft_lead::authority;
 
-use crate::host::join::lead::admin_role;
+use crate::credentials::admin_role;
 
 pub(super) const AUTHORITY: &str = "weft-authority";
 pub(super) const LEADS: &str = "weft-leads";

@@ -1,9 +1,35 @@
 //! The tables of applications, services, bindings and migrations.
 
-use control_api::http::{Application, Binding, Migration, Service};
+use control_api::{
+    http::{Application, Binding, Migration, Service},
+    publish::PublishedPort,
+};
 
 use super::table::{Rows, or_dash};
-use crate::admin::publish;
+
+/// Addresses that a table shows of one port in one cluster; `-o json` has all.
+const SHOWN_ADDRESSES: usize = 4;
+
+/// The lines of a port in the table of services, in Docker's notation.
+fn address_lines(port: &PublishedPort) -> Vec<String> {
+    let target = format!("->{}/{} ({})", port.vip_port, port.protocol, port.cluster);
+    let shown = port.addresses.iter().take(SHOWN_ADDRESSES);
+    let mut lines: Vec<_> = shown.map(|address| format!("{address}{target}")).collect();
+    match port.addresses.len() {
+        0 => lines.push(format!("<not open>:{}{target}", port.port)),
+        1..=SHOWN_ADDRESSES => {}
+        count => lines.push(format!("and {} more", count - SHOWN_ADDRESSES)),
+    }
+    lines
+}
+
+/// The notes below that table.
+fn error_lines(service: &str, port: &PublishedPort) -> Vec<String> {
+    let (number, protocol, cluster) = (port.port, &port.protocol, &port.cluster);
+    let line =
+        |error| format!("{service}: port {number}/{protocol} is not open in {cluster}: {error}");
+    port.errors.iter().map(line).collect()
+}
 
 /// Ready instances of those that should run, and completed jobs.
 fn readiness(ready: u32, completed: u32, wanted: u32) -> String {
@@ -52,7 +78,7 @@ impl Rows for Service {
             self.clusters.join(" "),
             [ports.collect::<Vec<_>>().join(" ")]
                 .into_iter()
-                .chain(self.published.iter().flat_map(publish::address_lines))
+                .chain(self.published.iter().flat_map(address_lines))
                 .collect::<Vec<_>>()
                 .join("\n"),
             vips.collect::<Vec<_>>().join("\n"),
@@ -61,7 +87,7 @@ impl Rows for Service {
 
     fn notes(&self) -> Vec<String> {
         let ports = self.published.iter();
-        let errors = ports.flat_map(|port| publish::error_lines(&self.name, port));
+        let errors = ports.flat_map(|port| error_lines(&self.name, port));
         self.notes.iter().cloned().chain(errors).collect()
     }
 }

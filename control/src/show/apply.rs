@@ -10,7 +10,7 @@ use super::{
     scores::{footprint, others, parts, runner_up, term_names},
     table::{or_dash, table},
 };
-use crate::user::Format;
+use crate::output::Format;
 
 /// Slots that are shown, of all applications together.
 const MAX_ROWS: usize = 100;

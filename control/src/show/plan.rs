@@ -9,7 +9,7 @@ use super::{
     table::{or_dash, table},
     units::{rounded, signed},
 };
-use crate::user::Format;
+use crate::output::Format;
 
 /// Formats the output of `weft plan`.
 pub(crate) fn planned(plan: &Plan, format: Format) -> String {

@@ -17,11 +17,12 @@ use rustix::{
 };
 
 use crate::{
-    Channel, CopyError, Progress, Root, Space,
     blocks::EXTENT_BYTES,
+    error::CopyError,
     metadata::path_at,
-    scanner::{Scanner, Task, locate, open},
-    wire::{Kind, Message, decode},
+    scanner::{Progress, Root, Scanner, Task, locate, open},
+    space::Space,
+    wire::{Channel, Kind, Message, decode},
 };
 
 /// The bytes that are written between two looks at the free space.

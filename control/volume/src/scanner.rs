@@ -11,6 +11,7 @@ use std::{
         fd::{AsFd, BorrowedFd},
         unix::ffi::OsStrExt,
     },
+    path::{Path, PathBuf},
     sync::atomic::{AtomicU64, Ordering::Relaxed},
     time::UNIX_EPOCH,
 };
@@ -19,13 +20,12 @@ use rustix::{
     fs::{self, AtFlags, Dir, FileType, Mode, OFlags, ResolveFlags, Stat},
     io::Errno,
 };
-use serde::{Deserialize, Serialize};
 
 use crate::{
-    Channel, CopyError, Root,
     blocks::{self, BLOCK_BYTES, EXTENT_BYTES, Extent, ZEROS},
+    error::CopyError,
     metadata::Metadata,
-    wire::{Kind, Message},
+    wire::{Channel, Kind, Message, Size},
 };
 
 /// ext4, XFS and Btrfs, which change a file's ctime at the first store to a clean mapped page.
@@ -34,6 +34,23 @@ const TRUSTED_FILE_SYSTEMS: [i64; 3] = [0xef53, 0x5846_5342, 0x9123_683e];
 const SETTLED_S: u64 = 2;
 /// Bounds the stack and the open descriptors.
 pub(crate) const MAX_DEPTH: usize = 256;
+
+/// One of the trees of a copy. Both ends list theirs in the same order.
+#[derive(Clone, Debug)]
+pub enum Root {
+    /// A directory, which must exist on both ends.
+    Volume(PathBuf),
+    /// A regular file, which need not exist.
+    Record(PathBuf),
+}
+
+impl Root {
+    #[must_use]
+    pub fn path(&self) -> &Path {
+        let (Self::Volume(path) | Self::Record(path)) = self;
+        path
+    }
+}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Pass {
@@ -49,13 +66,6 @@ pub(crate) enum Task {
     /// Sends hashes instead of content.
     List,
     Measure,
-}
-
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Size {
-    /// Space on disk.
-    pub bytes: u64,
-    pub files: u64,
 }
 
 /// The counters of the current pass, for another thread to read.

@@ -3,11 +3,11 @@
 use std::{os::unix::net::UnixStream, sync::atomic::Ordering::Relaxed, thread};
 
 use crate::{
-    Channel, CopyError, Pass, Progress, Receiver, Root,
     blocks::{EXTENT_BYTES, Extent},
-    measure,
-    scanner::{MAX_DEPTH, Node, Scanner, Task},
-    wire::Message,
+    error::CopyError,
+    receiver::Receiver,
+    scanner::{MAX_DEPTH, Node, Pass, Progress, Root, Scanner, Task, measure},
+    wire::{Channel, Message},
 };
 
 /// One connection's passes. It is of no use after an error.

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, fs::File, io};
 
 use rustix::fs;
 
-use crate::{CopyError, Root, Size};
+use crate::{error::CopyError, scanner::Root, wire::Size};
 
 /// The space that a copy leaves free, unless that is more than a twentieth of the disk.
 const RESERVE_BYTES: u64 = 256 << 20;

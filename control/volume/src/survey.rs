@@ -14,10 +14,10 @@ use rustix::{
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Size,
     blocks::{self, BLOCK_BYTES, EXTENT_BYTES},
     metadata::Metadata,
     scanner::{MAX_DEPTH, names, open},
+    wire::Size,
 };
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -2,6 +2,7 @@ use std::{
     collections::BTreeMap,
     ffi::OsStr,
     fs::{self, File},
+    io,
     os::{
         fd::AsFd,
         unix::{
@@ -10,6 +11,7 @@ use std::{
             net::UnixStream,
         },
     },
+    path::{Path, PathBuf},
     thread,
     time::{Duration, Instant, UNIX_EPOCH},
 };

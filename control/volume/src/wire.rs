@@ -17,7 +17,7 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-use crate::{CopyError, Size, metadata::Metadata};
+use crate::{error::CopyError, metadata::Metadata};
 
 /// A frame is sent once its messages have this many bytes.
 const BATCH_BYTES: usize = 128 << 10;
@@ -31,6 +31,13 @@ pub(crate) enum Kind {
     Symlink(Vec<u8>),
     /// A further name of the file at this path of the same root.
     Link(Vec<u8>),
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Size {
+    /// Space on disk.
+    pub bytes: u64,
+    pub files: u64,
 }
 
 #[derive(Debug, Serialize, Deserialize)]

@@ -29,8 +29,6 @@ use std::{
 use fnv::FnvHasher;
 use serde::{Deserialize, Serialize};
 
-use crate::stream::InstanceRef;
-
 /// The versions of the CNI specification that the plugin speaks.
 pub const VERSIONS: [&str; 5] = ["0.3.0", "0.3.1", "0.4.0", "1.0.0", "1.1.0"];
 pub const DEFAULT_SOCKET: &str = "/run/weft/cni.sock";
@@ -117,6 +115,17 @@ impl PodRef {
     pub fn key(&self) -> String {
         format!("{}/{}", self.namespace, self.name)
     }
+}
+
+/// An instance of a service in one epoch.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct InstanceRef {
+    /// `namespace/application/service`.
+    pub service: String,
+    /// The slot's number.
+    pub instance: u32,
+    /// The binding's epoch.
+    pub epoch: u64,
 }
 
 /// A pod according to the API server. Multus passes no annotations to its delegates, and cri-dockerd not even the UID.

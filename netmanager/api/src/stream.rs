@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 #[cfg(feature = "stream")]
 use weft_identity::Revoked;
 
+pub use crate::cni::InstanceRef;
 use crate::{
     cni::Resident,
     conditions::{Conditions, Coordinate},
@@ -21,17 +22,6 @@ use crate::{
 
 /// The largest message of a node, bytes: some 50,000 endpoints.
 pub const MESSAGE_LIMIT: usize = 16 * 1024 * 1024;
-
-/// An instance of a service in one epoch.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub struct InstanceRef {
-    /// `namespace/application/service`.
-    pub service: String,
-    /// The slot's number.
-    pub instance: u32,
-    /// The binding's epoch.
-    pub epoch: u64,
-}
 
 /// Externally tagged: with an internal tag, serde would read numeric map keys as strings.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

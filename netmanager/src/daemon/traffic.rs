@@ -16,8 +16,9 @@ use tokio::task::{JoinHandle, spawn_blocking};
 use super::{monotonic, node::Node};
 use crate::{
     datapath::DatapathError,
+    key::PublicKey,
     traffic::{DestinationTotals, TunnelCounters},
-    wireguard::{PeerReport, key::PublicKey, read_peers},
+    wireguard::{PeerReport, read_peers},
 };
 
 /// The tunnel's peers and the time of their counters. A userspace tunnel may hang, so nothing waits for it.

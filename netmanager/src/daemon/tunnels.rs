@@ -26,14 +26,15 @@ use tokio_util::sync::CancellationToken;
 
 use super::{DaemonError, Settings};
 use crate::{
-    paths::{control::Status, shim},
+    key::PublicKey,
+    paths::control::Status,
     store::Store,
     tunnel::key_path,
     wireguard::{
         Config, Device, Kind, Tunnels, TunnelsError, WireGuard,
         generation::{self, Generations},
-        key::PublicKey,
         peers::{self, PeerOp, WantedPeer},
+        shim_address,
     },
 };
 
@@ -386,7 +387,7 @@ impl<T: Tunnels> Keeper<T> {
         };
         for peer in wanted.values_mut() {
             let node = peers::node_number(&peer.allowed);
-            let on_shim = node.and_then(|node| shim::endpoint(node, port));
+            let on_shim = node.and_then(|node| shim_address::endpoint(node, port));
             peer.endpoint = on_shim.or(peer.endpoint);
         }
     }

@@ -11,10 +11,41 @@ use super::{
     places::{DirectFlows, FLOWS_DIRECT},
     raw::Raw,
 };
-use crate::janitor::{FlowSource, Page};
 
 /// Entries per page of direct slots, the same as for a map.
 const STEP: usize = 1_024;
+
+/// Some flows of a map.
+#[derive(Clone, Debug, Default)]
+pub struct Page {
+    pub flows: Vec<(FlowKey, Flow)>,
+    pub map: &'static str,
+    /// Whether the walk is through the map.
+    pub is_last: bool,
+}
+
+/// A table of flows as the janitor needs it.
+pub trait FlowSource {
+    /// The next flows of the walk, which starts over after the last page.
+    ///
+    /// # Errors
+    /// When the map cannot be read; the walk starts over.
+    fn next_page(&mut self) -> Result<Page, DatapathError>;
+
+    /// Removes a flow as it was in a page of `map`; false where it was gone already.
+    ///
+    /// # Errors
+    /// When the map refuses.
+    fn remove(
+        &mut self,
+        map: &'static str,
+        key: &FlowKey,
+        flow: &Flow,
+    ) -> Result<bool, DatapathError>;
+
+    /// Starts the walk over.
+    fn rewind(&mut self);
+}
 
 /// One of the two tables of flows.
 pub struct FlowTable {

@@ -8,7 +8,37 @@ use ebpf_common::layout::{
 };
 
 use super::{DatapathError, FlowTable, object::open_map, raw::Raw};
-use crate::observe::trace::{AddressInfo, Maps, Word};
+
+/// The maps as a trace needs them; `None` where there is no such element.
+pub trait Maps {
+    /// An entry of `VIPS`.
+    fn vip(&self, key: &VipKey) -> Option<Vip>;
+    /// An element that is one number.
+    fn word(&self, of: Word) -> Option<u32>;
+    /// An element of `BACKENDS`.
+    fn backend(&self, index: u32) -> Option<Backend>;
+    /// Looks an endpoint's address up in `LOCAL` and `PEERS`.
+    fn place(&self, address: &Addr) -> AddressInfo;
+    /// A flow's entry, in the table that counts.
+    fn flow(&self, key: &FlowKey) -> Option<Flow>;
+}
+
+/// The key of a `u32` element in `CALLERS`, `SLOTS` or `TARGETS`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Word {
+    Caller(CallerKey),
+    Slot(u32),
+    Target(TargetKey),
+}
+
+/// The entries of `LOCAL` and `PEERS` for an address.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct AddressInfo {
+    /// The number of the local endpoint that has it.
+    pub endpoint: Option<u32>,
+    /// The path MTU to its node in bytes, if measured below the tunnel's MTU.
+    pub path_mtu: Option<u32>,
+}
 
 /// Treats an unreadable element as absent.
 pub struct LiveMaps {

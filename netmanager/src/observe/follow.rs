@@ -22,7 +22,7 @@ use tokio::{
 
 use super::{DaemonQuery, Names, event::flow_event};
 use crate::{
-    daemon::monotonic,
+    clock::monotonic,
     datapath::{DatapathError, FlowLog, LogCounters, LogCounts},
 };
 

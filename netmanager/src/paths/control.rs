@@ -23,7 +23,7 @@ use tokio::{
 use tokio_util::codec::{Framed, LinesCodec};
 use weft_identity::Revoked;
 
-use crate::wireguard::{Kind, key::PublicKey};
+use crate::{key::PublicKey, wireguard::Kind};
 
 const SOCKET_FILE: &str = "paths.sock";
 pub(super) const VERSION: &str = env!("CARGO_PKG_VERSION");

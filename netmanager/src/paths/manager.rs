@@ -24,9 +24,12 @@ use super::{
     message::{Body, Message, Train},
     poller::{self, IDLE_INTERVAL, Poll, Reply},
     relays::{Event, Input, Relays},
-    shim::{self, LinkId, Shim, send_from},
+    shim::{LinkId, Shim, send_from},
 };
-use crate::wireguard::{PeerReport, key::PublicKey, peers::node_number};
+use crate::{
+    key::PublicKey,
+    wireguard::{PeerReport, peers::node_number, shim_address},
+};
 
 mod surveys;
 
@@ -331,7 +334,7 @@ impl Manager {
         let (port, own_key) = (poll.device.port, poll.device.public_key);
         let numbered = poll.peers.iter().filter_map(|(key, report)| {
             let node = node_number(&report.allowed)?;
-            let on_shim = shim::endpoint(node, self.shim.port())?;
+            let on_shim = shim_address::endpoint(node, self.shim.port())?;
             Some((LinkId { port, node }, ((own_key, *key), report, on_shim)))
         });
         let numbered: BTreeMap<_, _> = numbered.collect();
@@ -493,7 +496,7 @@ impl Manager {
 fn sample(report: &PeerReport, on_shim: SocketAddr) -> Sample {
     let endpoint = match report.endpoint {
         Some(endpoint) if endpoint == on_shim => Endpoint::Shim,
-        Some(endpoint) if shim::node_at(endpoint).is_none() => Endpoint::Direct(endpoint),
+        Some(endpoint) if shim_address::node_at(endpoint).is_none() => Endpoint::Direct(endpoint),
         _ => Endpoint::Missing,
     };
     Sample {

@@ -16,7 +16,7 @@ use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use netmanager_api::conditions::MAX_CANDIDATES;
 
-use crate::wireguard::key::PublicKey;
+use crate::key::PublicKey;
 
 const DATAGRAMS: u8 = 1;
 const OFFER: u8 = 2;

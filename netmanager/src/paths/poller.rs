@@ -9,7 +9,10 @@ use tokio::{
 };
 
 use super::control::DeviceConfig;
-use crate::wireguard::{PeerReport, key::PublicKey, read_peers, set_endpoints};
+use crate::{
+    key::PublicKey,
+    wireguard::{PeerReport, read_peers, set_endpoints},
+};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(400);
 /// Each poll wakes three threads, which is much of an idle node's CPU time. Keepalives are late by at most this.

@@ -3,10 +3,7 @@
 use std::{
     fs::{File, OpenOptions},
     io::{self, Write},
-    os::unix::process::CommandExt,
     path::{Path, PathBuf},
-    process::{Command, Stdio},
-    thread,
     time::Duration,
 };
 
@@ -19,10 +16,9 @@ use tokio::{
 };
 
 use super::control::{Channel, Config, Request, Status, VERSION};
-use crate::tunnel::{open_log, start_paths};
+use crate::tunnel::{PATHS_LOG, open_log, spawn_paths, start_paths};
 
 const PID_FILE: &str = "paths.pid";
-const LOG_FILE: &str = "paths.log";
 /// Time for a new process to open its socket, which normally takes about 10 ms; and for one to exit.
 const START_TIMEOUT: Duration = Duration::from_secs(3);
 const CONNECT_INTERVAL: Duration = Duration::from_millis(5);
@@ -48,32 +44,9 @@ pub(super) fn lock(state: &Path) -> io::Result<File> {
 pub(super) async fn watch_files(state: &Path) {
     while state.join(PID_FILE).try_exists().unwrap_or(true) {
         // Opening truncates a long log.
-        let _ = open_log(&state.join(LOG_FILE));
+        let _ = open_log(&state.join(PATHS_LOG));
         sleep(FILES_INTERVAL).await;
     }
-}
-
-/// Starts the path manager as a child of this process.
-///
-/// # Errors
-/// When its log cannot be opened or the program cannot be started.
-pub fn spawn(state: &Path) -> io::Result<()> {
-    let log = open_log(&state.join(LOG_FILE)).map_err(io::Error::other)?;
-    let mut child = Command::new("/proc/self/exe")
-        .arg0("weft-netmanager")
-        .args(["paths", "--state"])
-        .arg(std::path::absolute(state)?)
-        .current_dir("/")
-        .stdin(Stdio::null())
-        .stdout(log.try_clone()?)
-        .stderr(log)
-        .spawn()?;
-    tracing::info!(
-        pid = child.id(),
-        "started the path manager (NAT traversal process)"
-    );
-    thread::spawn(move || child.wait());
-    Ok(())
 }
 
 /// Stops the path manager, if there is one, and waits for its end.
@@ -127,7 +100,7 @@ impl Supervisor {
                 (delay, last_error) = (MIN_RETRY_DELAY, None);
             }
             if last_error.replace(error.kind()) != Some(error.kind()) {
-                let log = self.state.join(LOG_FILE);
+                let log = self.state.join(PATHS_LOG);
                 tracing::warn!(
                     %error,
                     log = %log.display(),
@@ -187,7 +160,7 @@ impl Supervisor {
                 ),
             }
         }
-        spawn(&self.state)?;
+        spawn_paths(&self.state)?;
         self.await_start().await
     }
 

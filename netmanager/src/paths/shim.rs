@@ -21,31 +21,12 @@ use socket2::{Domain, Protocol, SockFilter, Socket, Type};
 use tokio::{io::Interest, net::UdpSocket};
 
 use super::message::Train;
+use crate::wireguard::shim_address::{FIRST, node_at};
 
-/// Node N is 127.128.0.0 + N. The lower half of 127/8 is left to resolvers and proxies.
-const FIRST: u32 = Ipv4Addr::new(127, 128, 0, 0).to_bits();
-/// The last address, 127.255.255.255, is a broadcast address.
-const NODES: u32 = (1 << 23) - 1;
 const BUFFER_BYTES: usize = 2 << 20;
 const UDP_HEADER_BYTES: usize = 8;
 /// The datagram of a packet that every path must carry, with WireGuard's header and tag.
 pub(super) const FLOOR_BYTES: usize = PATH_FLOOR as usize + 32;
-
-/// The endpoint that stands in for a node, on a shim with this port.
-#[must_use]
-pub fn endpoint(node: u32, port: u16) -> Option<SocketAddr> {
-    (node < NODES).then(|| (Ipv4Addr::from_bits(FIRST + node), port).into())
-}
-
-/// The node that an address of any shim stands in for.
-#[must_use]
-pub fn node_at(address: SocketAddr) -> Option<u32> {
-    let SocketAddr::V4(address) = address else {
-        return None;
-    };
-    let node = address.ip().to_bits().checked_sub(FIRST)?;
-    (node < NODES).then_some(node)
-}
 
 /// A peer on one device.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -227,22 +208,6 @@ pub(super) fn send_from<'a>(port: u16, to: SocketAddr, datagrams: impl Iterator<
         let parts = [IoSlice::new(header.as_flattened()), IoSlice::new(datagram)];
         if socket.send_to_vectored(&parts, &host).is_err() {
             return;
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn an_endpoint_names_its_node() {
-        for node in [0, 1, 256, NODES - 1] {
-            assert_eq!(node_at(endpoint(node, 9).unwrap()), Some(node));
-        }
-        assert_eq!(endpoint(NODES, 9), None);
-        for other in ["127.0.0.1:9", "192.0.2.1:9", "[::1]:9"] {
-            assert_eq!(node_at(other.parse().unwrap()), None, "{other}");
         }
     }
 }

@@ -13,9 +13,9 @@ use super::{
     sockets::{self, Connections, ends},
 };
 use crate::{
-    daemon::monotonic,
-    datapath::{DatapathError, FlowTable},
-    janitor::{FlowSource, account_of, idle},
+    clock::monotonic,
+    datapath::{DatapathError, FlowSource, FlowTable},
+    janitor::{account_of, idle},
     listeners::{HOST_PROC, find_pods},
     tickle::{self, TickleError},
 };

@@ -11,8 +11,13 @@ use std::{
     collections::BTreeMap,
     fs,
     io::{self, BufRead, BufReader, Write},
-    os::unix::{fs::PermissionsExt, net::UnixListener, net::UnixStream},
+    os::unix::{
+        fs::PermissionsExt,
+        net::{UnixListener, UnixStream},
+        process::CommandExt,
+    },
     path::{Path, PathBuf},
+    process::{Command, Stdio},
     thread,
     time::Duration,
 };
@@ -20,10 +25,15 @@ use std::{
 use nix::sys::signal::{Signal, kill};
 use serde::{Deserialize, Serialize};
 
-use super::supervisor::{self, Launch, SupervisorError};
+use super::{
+    open_log,
+    supervisor::{self, Launch, SupervisorError},
+};
 
 /// Timeout for reading the other side's line.
 const PATIENCE: Duration = Duration::from_secs(3);
+
+pub(crate) const PATHS_LOG: &str = "paths.log";
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -111,7 +121,7 @@ fn act(request: Request, tunnels: &mut BTreeMap<String, u32>) -> Result<(), Stri
             });
         }
         Request::StartPaths { state } => {
-            crate::paths::process::spawn(&state).map_err(|error| error.to_string())?;
+            spawn_paths(&state).map_err(|error| error.to_string())?;
         }
         Request::Stop { name } => {
             if let Some(number) = tunnels.remove(&name) {
@@ -120,6 +130,29 @@ fn act(request: Request, tunnels: &mut BTreeMap<String, u32>) -> Result<(), Stri
             }
         }
     }
+    Ok(())
+}
+
+/// Starts the path manager as a child of this process.
+///
+/// # Errors
+/// When its log cannot be opened or the program cannot be started.
+pub(crate) fn spawn_paths(state: &Path) -> io::Result<()> {
+    let log = open_log(&state.join(PATHS_LOG)).map_err(io::Error::other)?;
+    let mut child = Command::new("/proc/self/exe")
+        .arg0("weft-netmanager")
+        .args(["paths", "--state"])
+        .arg(std::path::absolute(state)?)
+        .current_dir("/")
+        .stdin(Stdio::null())
+        .stdout(log.try_clone()?)
+        .stderr(log)
+        .spawn()?;
+    tracing::info!(
+        pid = child.id(),
+        "started the path manager (NAT traversal process)"
+    );
+    thread::spawn(move || child.wait());
     Ok(())
 }
 

@@ -15,12 +15,13 @@ use wireguard_control::{
 };
 
 use super::{
-    Config, Device, Kind, PeerReport, Report, Tunnels, TunnelsError,
-    key::{PrivateKey, PublicKey},
-    link,
+    Config, Device, Kind, PeerReport, Report, Tunnels, TunnelsError, link,
     peers::{PeerOp, WantedPeer, canonical, diff},
 };
-use crate::tunnel::{Launch, Supervisor, key_path, socket_path};
+use crate::{
+    key::{PrivateKey, PublicKey},
+    tunnel::{Launch, Supervisor, key_path, socket_path},
+};
 
 /// Timeout of a request to the device, which normally takes under a millisecond.
 const PATIENCE: Duration = Duration::from_secs(2);

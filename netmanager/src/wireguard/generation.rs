@@ -20,9 +20,9 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     PeerReport,
-    key::PublicKey,
     peers::{PresentPeer, WantedPeer},
 };
+use crate::key::PublicKey;
 
 type PeerReports = BTreeMap<PublicKey, PeerReport>;
 type WantedPeers = BTreeMap<PublicKey, WantedPeer>;

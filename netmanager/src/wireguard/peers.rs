@@ -15,8 +15,8 @@ use ebpf_common::addr::Mesh6;
 use ipnet::{IpNet, Ipv6Net};
 use netmanager_api::table::Table;
 
-use super::key::{BadKey, PublicKey};
-use crate::paths::shim;
+use super::shim_address;
+use crate::key::{BadKey, PublicKey};
 
 /// A session older than this carries nothing (`REJECT_AFTER_TIME`, WireGuard whitepaper section 6.1): the
 /// peer is dead until a new handshake.
@@ -169,7 +169,7 @@ pub fn diff(
     let put = want.iter().filter_map(|(key, want)| {
         let have = have.get(key);
         let endpoint = want.endpoint.filter(|endpoint| {
-            let is_managed = shim::node_at(*endpoint).is_some();
+            let is_managed = shim_address::node_at(*endpoint).is_some();
             have.is_none_or(|have| {
                 !is_managed && !have.is_alive() && have.endpoint != Some(*endpoint)
             })

@@ -9,7 +9,10 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Backend, Callers, LabelSelector, Port, Protocol, Service};
+use crate::{
+    port::{Port, Protocol},
+    selector::LabelSelector,
+};
 
 pub type Labels = BTreeMap<String, String>;
 /// Ports of a VIP; `None` is all.
@@ -136,79 +139,4 @@ pub fn instance_labels(service: &str) -> Labels {
     let keys = ["part-of", "name", "managed-by"].map(|it| format!("app.kubernetes.io/{it}"));
     let values = service.split('/').skip(1).chain(["weft"]);
     keys.into_iter().zip(values.map(str::to_owned)).collect()
-}
-
-/// The callers of a service with isolated backends.
-#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct Isolation {
-    /// Those with a link or a grant, whom the policies narrow down.
-    pub linked: Callers,
-    #[serde(flatten)]
-    pub ingress: Ingress,
-    /// The node's pods by UID, with the labels that the policies look at. The agent fills it in.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub labels: BTreeMap<String, Labels>,
-}
-
-impl Callers {
-    /// The callers with a link or a grant, whatever the policies say.
-    #[must_use]
-    pub fn linked(&self) -> &Self {
-        self.isolation.as_ref().map_or(self, |it| &it.linked)
-    }
-
-    pub fn linked_mut(&mut self) -> &mut Self {
-        match self.isolation {
-            Some(ref mut isolation) => &mut isolation.linked,
-            None => self,
-        }
-    }
-}
-
-impl Service {
-    #[must_use]
-    pub fn isolation(&self) -> Option<&Isolation> {
-        self.callers.as_ref()?.isolation.as_deref()
-    }
-
-    /// Its callers if each backend has these policies.
-    pub fn isolated_callers<'a>(
-        &self,
-        policies_of: impl Fn(&Backend) -> Vec<&'a IngressPolicy>,
-    ) -> Option<Callers> {
-        let linked = self.callers.as_ref()?.linked().clone();
-        let declared = self.any_port.then_some(&self.ports[..]);
-        let mut groups: Vec<(_, Vec<_>)> = Vec::new();
-        for backend in &self.backends {
-            let key = (
-                policies_of(backend),
-                backend.ports.as_ref().unwrap_or(&self.ports),
-            );
-            match groups.iter_mut().find(|it| it.0 == key) {
-                Some((_, addresses)) => addresses.push(backend.addr6),
-                None => groups.push((key, vec![backend.addr6])),
-            }
-        }
-        let ingress = Ingress::of(groups.into_iter().map(|((policies, served), addresses)| {
-            let on_vips = |policy: &IngressPolicy| {
-                policy
-                    .iter()
-                    .map(|it| it.clone().on_vips(served, declared))
-                    .collect()
-            };
-            (addresses, policies.into_iter().map(on_vips).collect())
-        }));
-        if ingress.policies.is_empty() {
-            return Some(linked);
-        }
-        let labels = BTreeMap::new();
-        Some(Callers {
-            isolation: Some(Box::new(Isolation {
-                linked,
-                ingress,
-                labels,
-            })),
-            ..Callers::default()
-        })
-    }
 }

@@ -16,9 +16,8 @@ use gotatun::{
 };
 
 use super::{
-    POISONED,
     outbox::Outbox,
-    peer::{Indices, Peer},
+    peer::{Indices, POISONED, Peer},
     peers::{PeerKey, PeerTable},
     udp::{self, Socket},
 };

@@ -41,8 +41,6 @@ const TICK_INTERVAL: Duration = Duration::from_secs(1);
 const FINE_TICK_INTERVAL: Duration = Duration::from_millis(250);
 /// Interval of reading the device's MTU, which the daemon changes with the underlay's, and of pruning indices.
 const UPKEEP_INTERVAL: Duration = Duration::from_secs(3);
-/// A thread that panics ends the tunnel, so its locks need no recovery.
-const POISONED: &str = "no thread of a running tunnel has panicked";
 
 pub struct Config<'a> {
     /// Names the TUN device and the UAPI socket.

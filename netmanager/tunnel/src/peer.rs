@@ -14,7 +14,10 @@ use gotatun::{
     packet::{Packet, WgHandshakeInit, WgHandshakeResp, WgKind},
 };
 
-use super::{POISONED, outbox::Outbox};
+use super::outbox::Outbox;
+
+/// A thread that panics ends the tunnel, so its locks need no recovery.
+pub(crate) const POISONED: &str = "no thread of a running tunnel has panicked";
 
 /// Packets that wait for a handshake; the oldest are dropped.
 const MAX_STAGED: usize = 256;

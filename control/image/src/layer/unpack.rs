@@ -36,10 +36,9 @@ use super::{
     tar_reader::{Entry, EntryKind, MAX_TRAILER_BYTES, TarReader},
 };
 use crate::{
-    Error,
     digest::{Digest, DigestReader},
     disk::{BUFFER_BYTES, Disk},
-    error::PathContext,
+    error::{Error, PathContext},
 };
 
 const WHITEOUT_PREFIX: &[u8] = b".wh.";

@@ -31,12 +31,12 @@ use rustls::pki_types::{CertificateDer, pem::PemObject};
 
 use super::{oauth, retry_after::RetryAfter};
 use crate::{
-    Error, ErrorKind, Settings,
     digest::Digest,
+    error::{Error, ErrorKind},
     manifest::{MAX_DOCUMENT_BYTES, oversized},
     reference::{DOCKER_HUB, Reference, is_loopback},
     request::Login,
-    settings::Mirror,
+    settings::{Mirror, Settings},
 };
 
 const MANIFEST_TYPES: [&str; 4] = [

@@ -11,9 +11,9 @@ use std::{
 use serde::Deserialize;
 
 use crate::{
-    Settings,
     reference::{DOCKER_HUB, canonical_registry},
     request::{DOCKER_HUB_KEY, Login},
+    settings::Settings,
 };
 
 const MAX_ANSWER_BYTES: u64 = 64 << 10;

@@ -18,14 +18,13 @@ use super::{
     registry::{Download, Registry},
 };
 use crate::{
-    Error, ErrorKind, Image, Prune,
     digest::Digest,
     disk::{Disk, format_size},
-    error::PathContext,
+    error::{Error, ErrorKind, PathContext},
     manifest::{Descriptor, Layer, Manifest, Source},
     reference::Reference,
     request::Login,
-    store::{LockedDir, Origin, Record, Tagging},
+    store::{Image, LockedDir, Origin, Prune, Record, Tagging},
 };
 
 /// Docker's number of concurrent downloads.

@@ -19,12 +19,12 @@ use tokio::runtime::{self, Runtime};
 
 use super::{Event, endpoint::Endpoint};
 use crate::{
-    Error, ErrorKind, Settings,
     digest::{Digest, DigestReader},
     disk::Disk,
-    error::PathContext,
+    error::{Error, ErrorKind, PathContext},
     reference::Reference,
     request::Login,
+    settings::Settings,
 };
 
 /// The shortest waits between attempts under a rate limit. After the last, the driver's own back-off takes over.

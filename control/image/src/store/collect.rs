@@ -15,8 +15,11 @@ use super::{
     layer_id,
 };
 use crate::{
-    Error, ErrorKind, Settings, digest::Digest, error::PathContext, layer::LayerInfo,
+    digest::Digest,
+    error::{Error, ErrorKind, PathContext},
+    layer::LayerInfo,
     reference::Reference,
+    settings::Settings,
 };
 
 /// The time for which a broken download waits to be resumed.

@@ -10,7 +10,7 @@ use std::{
 use serde::{Serialize, de::DeserializeOwned};
 use weft_atomic_file::{AtomicFile, Fsync};
 
-use crate::{Error, error::PathContext};
+use crate::error::{Error, PathContext};
 
 /// An exclusive `flock` on a directory.
 pub(super) struct Lock(File);

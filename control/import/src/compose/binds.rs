@@ -13,8 +13,8 @@ use super::{
     mounts::{Mount, Storage, claim},
 };
 use crate::{
-    Entry, Uploads,
     field::Field,
+    input::{Entry, Uploads},
     node::{HostMount, is_local},
     service::{ServiceDraft, looks_like_file, refuse_writable_file},
 };

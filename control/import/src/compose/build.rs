@@ -1,7 +1,7 @@
 //! A Compose service's `image` and `build`.
 
 use super::{Project, disk, options::pairs};
-use crate::{Build, Uploads, field::Field, names::label, service::ServiceDraft};
+use crate::{draft::Build, field::Field, input::Uploads, names::label, service::ServiceDraft};
 
 impl<'a> Project<'a> {
     pub(super) fn image(&mut self, service: &mut ServiceDraft<'a>) {

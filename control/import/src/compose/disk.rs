@@ -7,7 +7,11 @@ use std::{
 
 use control_model::goal::{decode, size::MAX_FILE_BYTES};
 
-use crate::{Entry, Host, Input, report::Report, service::normal_path, tree::Origin};
+use crate::{
+    input::{Entry, Host, Input, Origin},
+    report::Report,
+    service::normal_path,
+};
 
 /// The work that one access counts for, which bounds a walk through folders.
 const ACCESS_BYTES: usize = 4 << 10;

@@ -12,8 +12,8 @@ use control_model::{
 
 use super::{Project, disk, mounts::Mount};
 use crate::{
-    Entry,
     field::Field,
+    input::Entry,
     service::{Content, DEFAULT_MODE, ServiceDraft, normal_path},
 };
 

@@ -9,10 +9,9 @@ use control_model::name::{AppName, Name};
 
 use super::{load::Loader, variables::Variables};
 use crate::{
-    Host, Input, Options, Uploads,
+    input::{Host, Input, Options, Origin, Uploads},
     names::{is_generic, label, qualified},
     report::Report,
-    tree::Origin,
 };
 
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -8,10 +8,10 @@ use super::{
     variables::Variables,
 };
 use crate::{
-    Host, Input, Options, Severity,
+    input::{Host, Input, Options, Origin},
     names::UNNAMED,
-    report::Report,
-    tree::{self, Node, Origin, Usage, Value},
+    report::{Report, Severity},
+    tree::{self, Node, Usage, Value},
 };
 
 pub(super) const PROJECT_NAME: &str = "COMPOSE_PROJECT_NAME";

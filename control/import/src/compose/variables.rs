@@ -6,10 +6,10 @@ use control_model::goal::size::MAX_DEPTH;
 
 use super::{Project, disk};
 use crate::{
-    Host, Input, Severity,
-    report::Report,
+    input::{Host, Input, Origin},
+    report::{Report, Severity},
     service::{Content, ServiceDraft, is_variable},
-    tree::{NODE_BYTES, Origin},
+    tree::NODE_BYTES,
 };
 
 type Values = BTreeMap<String, String>;

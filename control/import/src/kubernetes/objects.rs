@@ -6,8 +6,8 @@ use control_model::goal::{self, Tier};
 
 use super::ingress::ROUTES;
 use crate::{
-    Input,
     field::{Field, Unread},
+    input::Input,
     report::Report,
     tree::{self, NODE_BYTES, Node, Value},
 };

@@ -11,9 +11,8 @@ use control_model::{
 };
 use ebpf_common::addr::Policy;
 
-use super::{Manifests, Object, Objects, Workload, container::port_number};
+use super::{Manifests, Object, Objects, Workload, codeco, container::port_number};
 use crate::{
-    codeco,
     field::Field,
     names::label,
     service::{DEFAULT_POLICIES, ServiceDraft, protocol},

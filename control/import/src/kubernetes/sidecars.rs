@@ -11,7 +11,7 @@ use super::{
     downward::{INDEX_WORD, NAME_WORD, NODE_WORD},
     settings::{Setting, has_word, hosts},
 };
-use crate::{Severity, field::Field, service::ServiceDraft};
+use crate::{field::Field, report::Severity, service::ServiceDraft};
 
 /// Words in the names and images of sidecars that only watch the main container.
 const OBSERVERS: &str = "configreloader datadog exporter filebeat fluent fluentbit fluentd jaeger log logger logrotate logs logshipper metrics otel promtail reload reloader telegraf";

@@ -11,10 +11,9 @@ use control_model::goal::{Latency, yaml};
 
 use super::*;
 use crate::{
-    down,
-    faults::{self, Traffic},
-    folder::Manifest,
-    process,
+    down, faults,
+    folder::{Manifest, Traffic},
+    process, process_id,
     topology::{self, document::WrittenLine},
     wan,
 };
@@ -33,7 +32,7 @@ impl Testbed {
     fn new(spec: &Spec) -> Self {
         let manifest = Manifest {
             spec: spec.clone(),
-            owner: process::of(i32::try_from(std::process::id()).unwrap()),
+            owner: process_id::of(i32::try_from(std::process::id()).unwrap()),
             binaries: PathBuf::new(),
             programs: Vec::new(),
             cuts: Vec::new(),

@@ -25,12 +25,7 @@ use super::{
     recording::{Instance, Phase, Placement, Recording, State, Verdict, rounded},
 };
 use crate::{
-    down,
-    error::LabError,
-    faults::{self, Traffic},
-    interrupt, mesh,
-    process::inside,
-    spec::Kind,
+    down, error::LabError, faults, folder::Traffic, interrupt, mesh, process::inside, spec::Kind,
     up,
 };
 

@@ -1,6 +1,6 @@
 //! Error responses of the control API: a status and a [`Problem`].
 
-use std::time::Duration;
+use std::{fmt::Display, time::Duration};
 
 use axum::{
     Json,
@@ -21,8 +21,6 @@ use control_raft::{MemberError, ProposeError};
 use control_state::outcome;
 use weft_identity::Identity;
 use weft_lead_leader::ask::AskError;
-
-use crate::caller::Caller;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Refusal {
@@ -110,7 +108,7 @@ impl Refusal {
             .code(MessageCode::AccessDenied)
     }
 
-    pub fn access(caller: &Caller, namespace: Option<&str>, takes: &str) -> Self {
+    pub fn access(caller: &impl Display, namespace: Option<&str>, takes: &str) -> Self {
         let place = namespace.map(|it| format!(" in namespace {it}"));
         let place = place.unwrap_or_default();
         let error = format!("{caller} may not do this{place}: it requires access {takes}");
@@ -124,7 +122,7 @@ impl Refusal {
     }
 
     /// A deployer of a restricted namespace asks about others.
-    pub fn confined(caller: &Caller) -> Self {
+    pub fn confined(caller: &impl Display) -> Self {
         let error = format!("{caller} has a restricted namespace, and may read only its own");
         Self::new(StatusCode::FORBIDDEN, error)
             .hint("name an application of your namespace, or ask an admin for access viewer")
@@ -132,7 +130,11 @@ impl Refusal {
     }
 
     /// An operator asks for an option that only an admin has.
-    pub fn beyond_operator(caller: &Caller, (field, value): (&str, &str), hint: &str) -> Self {
+    pub fn beyond_operator(
+        caller: &impl Display,
+        (field, value): (&str, &str),
+        hint: &str,
+    ) -> Self {
         let error = format!("{caller} may not use {field}={value}");
         Self {
             status: StatusCode::FORBIDDEN,
@@ -433,6 +435,7 @@ impl Refusal {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::caller::Caller;
 
     #[test]
     fn every_refusal_is_the_golden_one() {

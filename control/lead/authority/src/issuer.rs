@@ -26,62 +26,19 @@ use weft_identity::{
 };
 
 use super::{
-    AuthorityError, Lifetime, Validity, check_label, issue_for, leaf_params, named, read,
-    refuse_existing, rotation, sign_as, write_new,
+    ca::{Lifetime, Validity, leaf_params, named, not_replaced, read, sign_as},
+    error::AuthorityError,
 };
 
 pub mod server;
 
-const CERTIFICATE: &str = "issuer.crt";
-const KEY: &str = "issuer.key";
+pub(crate) const CERTIFICATE: &str = "issuer.crt";
+pub(crate) const KEY: &str = "issuer.key";
 
 /// Lifetime of the certificates that a lead signs. Their holders renew them automatically.
 const CERTIFICATE_LIFETIME: Duration = Duration::from_secs(30 * 86_400);
 /// The longest request, bytes: one for an elliptic curve has less than one KiB.
 const LONGEST: usize = 4_096;
-
-/// Writes an intermediate CA for lead `name` into `out`, and the lead's own certificate if it is missing.
-///
-/// # Errors
-/// When it may sign already, `out` is of somebody else, or a file cannot be written.
-pub fn delegate(ca: &Path, name: &str, out: &Path) -> Result<Identity, AuthorityError> {
-    delegate_for(ca, name, out, Lifetime::Year)
-}
-
-/// Like [`delegate`], with a choice of the lifetime.
-///
-/// # Errors
-/// As [`delegate`].
-pub fn delegate_for(
-    ca: &Path,
-    name: &str,
-    out: &Path,
-    lifetime: Lifetime,
-) -> Result<Identity, AuthorityError> {
-    check_label("name", name)?;
-    let paths = [CERTIFICATE, KEY].map(|file| out.join(file));
-    refuse_existing(&paths)?;
-    let role = Role::Lead {
-        name: name.to_owned(),
-    };
-    let identity = if files::existing(out).is_some() {
-        rotation::holder(ca, out)?
-    } else {
-        issue_for(ca, role.clone(), out, lifetime)?
-    };
-    if identity.role != role {
-        return Err(AuthorityError::OtherHolder {
-            path: out.join("tls.crt"),
-            found: identity.to_string(),
-            name: name.to_owned(),
-        });
-    }
-    let (certificate, key) = sign_as(ca, params(&identity, lifetime))?;
-    let [certificate_path, key_path] = &paths;
-    write_new(key_path, key.as_bytes(), 0o600)?;
-    write_new(certificate_path, certificate.as_bytes(), 0o644)?;
-    Ok(identity)
-}
 
 /// Stages a new intermediate CA for the lead, if `dir` holds one.
 pub(super) fn renewed(
@@ -97,7 +54,7 @@ pub(super) fn renewed(
     let (certificate, key) = sign_as(ca, params(identity, lifetime))?;
     let write = |path: PathBuf, text: String, mode| {
         files::write_beside(path.clone(), text.as_bytes(), mode)
-            .map_err(|source| rotation::not_replaced(&path, source))
+            .map_err(|source| not_replaced(&path, source))
     };
     Ok(vec![
         write(certificate_path, certificate, 0o644)?,
@@ -105,7 +62,10 @@ pub(super) fn renewed(
     ])
 }
 
-fn params(identity: &Identity, lifetime: Lifetime) -> Result<CertificateParams, rcgen::Error> {
+pub(crate) fn params(
+    identity: &Identity,
+    lifetime: Lifetime,
+) -> Result<CertificateParams, rcgen::Error> {
     let mut params = CertificateParams::default();
     params.distinguished_name = named(&format!("{identity} signs"));
     params.subject_alt_names = vec![SanType::URI(identity.to_string().try_into()?)];
@@ -308,6 +268,7 @@ mod tests {
         super::{MeshOptions, init, rotation},
         *,
     };
+    use crate::delegate;
 
     struct Mesh {
         dir: tempfile::TempDir,

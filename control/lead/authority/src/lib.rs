@@ -10,79 +10,33 @@
 //! The CA key leaves its folder only [encrypted](seal), for a new lead. Only [`rotation`] replaces certificates.
 #![forbid(unsafe_code)]
 
+mod ca;
 mod error;
 pub mod issuer;
 pub mod rotation;
 pub mod seal;
 
 use std::{
-    fs, io,
+    fs,
     net::{Ipv4Addr, Ipv6Addr},
-    path::{Path, PathBuf},
+    path::Path,
 };
 
 use ipnet::{Ipv4Net, Ipv6Net};
-use rcgen::{
-    BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
-    Issuer, KeyPair, KeyUsagePurpose, SanType,
-};
-use serde::{Deserialize, Serialize};
-use time::{Duration, OffsetDateTime};
-use weft_identity::{
-    BACKDATED, Identity, Role, SERVER_NAME,
-    files::{self, Files},
-    is_label,
-};
+use rcgen::KeyPair;
+use weft_identity::{Identity, Role, files};
 
 pub use self::{
+    ca::{Lifetime, MeshFile, random},
     error::AuthorityError,
-    issuer::{delegate, delegate_for},
+};
+use crate::{
+    ca::{authority_params, check_label, check_role, refuse_existing, sign, sign_as, write_new},
+    issuer::{CERTIFICATE, KEY, params},
 };
 
-const CA_DAYS: i64 = 3650;
-const LEAF_DAYS: i64 = 365;
-
-/// The lifetime of a certificate that the CA signs.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Lifetime {
-    Year,
-    /// As long as a CA's.
-    Long,
-}
-
-impl Lifetime {
-    /// The lifetime of a certificate that nothing renews by itself. A daemon's would cause an outage when it ends.
-    #[must_use]
-    pub fn by_hand(role: &Role) -> Self {
-        match role {
-            Role::User { .. } => Self::Year,
-            _ => Self::Long,
-        }
-    }
-
-    fn validity(self) -> Validity {
-        Validity::days(match self {
-            Self::Year => LEAF_DAYS,
-            Self::Long => CA_DAYS,
-        })
-    }
-}
 /// The IPv4 space of a mesh unless its operator says otherwise.
 pub const DEFAULT_PREFIX4: Ipv4Net = Ipv4Net::new_assert(Ipv4Addr::new(10, 16, 0, 0), 12);
-
-/// A mesh as `weft init` made it: the first command of its log.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct MeshFile {
-    /// Its name, in every certificate.
-    pub name: String,
-    /// Its ULA /48.
-    pub prefix6: Ipv6Net,
-    /// Its IPv4 space; `None` where it has none.
-    pub prefix4: Option<Ipv4Net>,
-    /// Seed of the flow hash.
-    pub seed: u64,
-}
 
 /// The arguments of `weft init`.
 #[derive(Clone, Debug)]
@@ -102,20 +56,6 @@ impl MeshOptions {
     /// If the name or a prefix is invalid.
     pub fn check(&self) -> Result<(), AuthorityError> {
         mesh(self).map(drop)
-    }
-}
-
-impl MeshFile {
-    /// Reads a mesh file.
-    ///
-    /// # Errors
-    /// When it cannot be read or is not a mesh file.
-    pub fn load(path: &Path) -> Result<Self, AuthorityError> {
-        let text = read(path)?;
-        serde_json::from_str(&text).map_err(|source| AuthorityError::Mesh {
-            path: path.to_owned(),
-            source,
-        })
     }
 }
 
@@ -175,34 +115,47 @@ pub fn issue_for(
     Ok(identity)
 }
 
-/// A new key and certificate for `identity`, with the trust bundle.
-fn sign(ca: &Path, identity: &Identity, lifetime: Lifetime) -> Result<Files, AuthorityError> {
-    let params = leaf_params(identity, lifetime.validity());
-    let (certificate, key) = sign_as(ca, params)?;
-    Ok(Files {
-        chain: certificate.into(),
-        key: key.into(),
-        authorities: read(&ca.join("ca.crt"))?.into(),
-    })
+/// Writes an intermediate CA for lead `name` into `out`, and the lead's own certificate if it is missing.
+///
+/// # Errors
+/// When it may sign already, `out` is of somebody else, or a file cannot be written.
+pub fn delegate(ca: &Path, name: &str, out: &Path) -> Result<Identity, AuthorityError> {
+    delegate_for(ca, name, out, Lifetime::Year)
 }
 
-/// A certificate of the authority's, and its key, PEM.
-fn sign_as(
+/// Like [`delegate`], with a choice of the lifetime.
+///
+/// # Errors
+/// As [`delegate`].
+pub fn delegate_for(
     ca: &Path,
-    params: Result<CertificateParams, rcgen::Error>,
-) -> Result<(String, String), AuthorityError> {
-    let failed = |source| AuthorityError::Certificate {
-        dir: ca.to_owned(),
-        source,
+    name: &str,
+    out: &Path,
+    lifetime: Lifetime,
+) -> Result<Identity, AuthorityError> {
+    check_label("name", name)?;
+    let paths = [CERTIFICATE, KEY].map(|file| out.join(file));
+    refuse_existing(&paths)?;
+    let role = Role::Lead {
+        name: name.to_owned(),
     };
-    let signer = rotation::signer(ca)?;
-    let ca_key = KeyPair::from_pem(&read(&ca.join("ca.key"))?).map_err(failed)?;
-    let issuer = Issuer::from_ca_cert_pem(&signer, ca_key).map_err(failed)?;
-    let key = KeyPair::generate().map_err(failed)?;
-    let certificate = params
-        .and_then(|params| params.signed_by(&key, &issuer))
-        .map_err(failed)?;
-    Ok((certificate.pem(), key.serialize_pem()))
+    let identity = if files::existing(out).is_some() {
+        rotation::holder(ca, out)?
+    } else {
+        issue_for(ca, role.clone(), out, lifetime)?
+    };
+    if identity.role != role {
+        return Err(AuthorityError::OtherHolder {
+            path: out.join("tls.crt"),
+            found: identity.to_string(),
+            name: name.to_owned(),
+        });
+    }
+    let (certificate, key) = sign_as(ca, params(&identity, lifetime))?;
+    let [certificate_path, key_path] = &paths;
+    write_new(key_path, key.as_bytes(), 0o600)?;
+    write_new(certificate_path, certificate.as_bytes(), 0o644)?;
+    Ok(identity)
 }
 
 fn mesh(wish: &MeshOptions) -> Result<MeshFile, AuthorityError> {
@@ -228,17 +181,6 @@ fn random_prefix6() -> Result<Ipv6Net, AuthorityError> {
     let mut octets = [0; 16];
     octets[..6].copy_from_slice(&[0xfd, a, b, c, d, e]);
     Ok(Ipv6Net::new_assert(Ipv6Addr::from(octets), 48))
-}
-
-/// Random bytes of the operating system's.
-///
-/// # Errors
-/// When it gives none.
-pub fn random<const N: usize>() -> Result<[u8; N], AuthorityError> {
-    let mut bytes = [0; N];
-    // Unlike ring, this calls the C library, which the simulation replaces.
-    getrandom::fill(&mut bytes).map_err(|_| AuthorityError::Random)?;
-    Ok(bytes)
 }
 
 fn check_prefix6(prefix: Ipv6Net) -> Result<Ipv6Net, AuthorityError> {
@@ -273,115 +215,11 @@ fn check_prefix4(prefix: Ipv4Net) -> Result<(), AuthorityError> {
     Ok(())
 }
 
-fn check_role(role: &Role) -> Result<(), AuthorityError> {
-    match role {
-        Role::Lead { name } | Role::Relay { name } | Role::User { name, .. } => {
-            check_label("name", name)
-        }
-        Role::Agent { cluster } => check_label("cluster", cluster),
-        Role::Node { cluster, node } => {
-            check_label("cluster", cluster).and_then(|()| check_label("name", node))
-        }
-    }
-}
-
-fn check_label(field: &'static str, value: &str) -> Result<(), AuthorityError> {
-    if is_label(value) {
-        Ok(())
-    } else {
-        Err(AuthorityError::Name {
-            field,
-            value: value.to_owned(),
-        })
-    }
-}
-
-fn authority_params(mesh: &str) -> CertificateParams {
-    let mut params = CertificateParams::default();
-    params.distinguished_name = named(&format!("weft {mesh} authority"));
-    params.is_ca = IsCa::Ca(BasicConstraints::Constrained(1));
-    params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-    Validity::days(CA_DAYS).put_into(&mut params);
-    params
-}
-
-fn leaf_params(identity: &Identity, validity: Validity) -> Result<CertificateParams, rcgen::Error> {
-    let mut params = CertificateParams::default();
-    params.distinguished_name = named(&identity.to_string());
-    params.subject_alt_names = vec![
-        SanType::URI(identity.to_string().try_into()?),
-        SanType::DnsName(SERVER_NAME.try_into()?),
-    ];
-    params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
-    params.extended_key_usages = vec![
-        ExtendedKeyUsagePurpose::ServerAuth,
-        ExtendedKeyUsagePurpose::ClientAuth,
-    ];
-    params.use_authority_key_identifier_extension = true;
-    validity.put_into(&mut params);
-    Ok(params)
-}
-
-fn named(common_name: &str) -> DistinguishedName {
-    let mut name = DistinguishedName::new();
-    name.push(DnType::CommonName, common_name);
-    name
-}
-
-#[derive(Clone, Copy, Debug)]
-struct Validity {
-    issued: OffsetDateTime,
-    ends: OffsetDateTime,
-}
-
-impl Validity {
-    fn days(days: i64) -> Self {
-        let issued = OffsetDateTime::now_utc();
-        Self {
-            issued,
-            ends: issued + Duration::days(days),
-        }
-    }
-
-    fn put_into(self, params: &mut CertificateParams) {
-        params.not_before = self.issued - BACKDATED;
-        params.not_after = self.ends;
-    }
-}
-
-fn refuse_existing(paths: &[PathBuf]) -> Result<(), AuthorityError> {
-    match paths.iter().find(|path| path.exists()) {
-        Some(path) => Err(AuthorityError::Exists { path: path.clone() }),
-        None => Ok(()),
-    }
-}
-
 fn make_dir(dir: &Path) -> Result<(), AuthorityError> {
     fs::create_dir_all(dir).map_err(|source| AuthorityError::File {
         action: "make",
         path: dir.to_owned(),
         source,
-    })
-}
-
-fn read(path: &Path) -> Result<String, AuthorityError> {
-    fs::read_to_string(path).map_err(|source| AuthorityError::File {
-        action: "read",
-        path: path.to_owned(),
-        source,
-    })
-}
-
-fn write_new(path: &Path, content: &[u8], mode: u32) -> Result<(), AuthorityError> {
-    files::write_new(path, content, mode).map_err(|source| match source.kind() {
-        io::ErrorKind::AlreadyExists => AuthorityError::Exists {
-            path: path.to_owned(),
-        },
-        _ => AuthorityError::File {
-            action: "write",
-            path: path.to_owned(),
-            source,
-        },
     })
 }
 

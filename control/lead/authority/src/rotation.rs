@@ -14,22 +14,22 @@
 //! Each step may be repeated, and goes on where a crash has ended it. The first certificate in `ca.crt` is the signer's.
 
 use std::{
-    fs, io,
+    fs,
     os::unix::fs::{MetadataExt, lchown},
     path::Path,
 };
 
 use rcgen::KeyPair;
-use rustls::{crypto::ring, sign::CertifiedKey};
-use rustls_pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject};
-use weft_identity::{CertificateInfo, Identity, Role, files};
+use weft_identity::{CertificateInfo, Identity, Role};
 
 use super::{
-    AuthorityError, LEAF_DAYS, Lifetime, MeshFile, authority_params, check_role, issuer, read,
-    seal, sign, write_new,
+    ca::{
+        LEAF_DAYS, Lifetime, MeshFile, authority_params, certificates, check_role, not_replaced,
+        order, read, replace, sign, signer, write_new,
+    },
+    error::AuthorityError,
+    issuer, seal,
 };
-
-const END: &str = "-----END CERTIFICATE-----\n";
 
 /// Creates the next CA, which is trusted from now on but does not sign yet.
 ///
@@ -200,65 +200,9 @@ pub fn holder(ca: &Path, dir: &Path) -> Result<Identity, AuthorityError> {
     Ok(identity)
 }
 
-/// The signer's certificate, whose key `ca.key` is.
-pub(super) fn signer(ca: &Path) -> Result<String, AuthorityError> {
-    let mut known = certificates(ca)?.into_iter();
-    let signer = known.next().ok_or_else(|| AuthorityError::Empty {
-        path: ca.join("ca.crt"),
-    })?;
-    let key_path = ca.join("ca.key");
-    let pem = |path: &Path, source: rustls_pki_types::pem::Error| AuthorityError::File {
-        action: "read",
-        path: path.to_owned(),
-        source: io::Error::new(io::ErrorKind::InvalidData, source),
-    };
-    let certificate = CertificateDer::from_pem_slice(signer.as_bytes())
-        .map_err(|source| pem(&ca.join("ca.crt"), source))?;
-    let key = PrivateKeyDer::from_pem_slice(read(&key_path)?.as_bytes())
-        .map_err(|source| pem(&key_path, source))?;
-    CertifiedKey::from_der(vec![certificate], key, &ring::default_provider()).map_err(|_| {
-        order(
-            ca,
-            "holds a ca.key that does not match the first certificate in ca.crt: a CA switch was interrupted",
-            "weft cert rotate-ca switch",
-        )
-    })?;
-    Ok(signer)
-}
-
-/// The certificates in `ca.crt`, PEM, one text each.
-fn certificates(ca: &Path) -> Result<Vec<String>, AuthorityError> {
-    let text = read(&ca.join("ca.crt"))?;
-    let pieces = text.split_inclusive(END).map(str::to_owned);
-    Ok(pieces.filter(|piece| piece.ends_with(END)).collect())
-}
-
 fn failed(ca: &Path) -> impl Fn(rcgen::Error) -> AuthorityError {
     move |source| AuthorityError::Certificate {
         dir: ca.to_owned(),
-        source,
-    }
-}
-
-fn order(ca: &Path, problem: &'static str, first: &'static str) -> AuthorityError {
-    AuthorityError::Order {
-        dir: ca.to_owned(),
-        problem,
-        first,
-    }
-}
-
-/// Replaces a file atomically.
-pub(super) fn replace(path: &Path, content: &str, mode: u32) -> Result<(), AuthorityError> {
-    files::write_beside(path.to_owned(), content.as_bytes(), mode)
-        .and_then(|staged| staged.put())
-        .map_err(|source| not_replaced(path, source))
-}
-
-pub(super) fn not_replaced(path: &Path, source: io::Error) -> AuthorityError {
-    AuthorityError::File {
-        action: "replace",
-        path: path.to_owned(),
         source,
     }
 }

@@ -9,7 +9,10 @@ use ring::{
 };
 use weft_identity::fingerprint_of;
 
-use super::{AuthorityError, random, read, rotation};
+use super::{
+    ca::{self, random, read},
+    error::AuthorityError,
+};
 
 /// In a lead's credentials: one key per line, the newest first. They derive from the CA's key, so whoever has kept that can
 /// restore a backup. In the CA's folder: those of the CAs before it.
@@ -75,7 +78,7 @@ pub(super) fn add_backup_key(ca: &Path, dir: &Path) -> Result<(), AuthorityError
     let (mut keys, mut seen) = (backup_keys_of_ca(ca)?, BTreeSet::new());
     keys.extend(backup_keys(dir));
     keys.retain(|it| seen.insert(it.clone()));
-    rotation::replace(&dir.join(BACKUP_KEYS), &(keys.join("\n") + "\n"), 0o600)
+    ca::replace(&dir.join(BACKUP_KEYS), &(keys.join("\n") + "\n"), 0o600)
 }
 
 /// Encrypts the files of the CA in `ca`.
@@ -83,7 +86,7 @@ pub(super) fn add_backup_key(ca: &Path, dir: &Path) -> Result<(), AuthorityError
 /// # Errors
 /// When one cannot be read.
 pub fn seal_ca(ca: &Path, key: &str) -> Result<String, AuthorityError> {
-    rotation::signer(ca)?;
+    ca::signer(ca)?;
     let texts: Result<Vec<_>, _> = CA_FILES
         .iter()
         .map(|(name, _)| read(&ca.join(name)))
@@ -111,14 +114,14 @@ pub fn unseal_ca(sealed: &str, key: &str, ca: &Path) -> Result<(), AuthorityErro
         source,
     })?;
     if !earlier_keys.is_empty() {
-        rotation::replace(
+        ca::replace(
             &ca.join(BACKUP_KEYS),
             &(earlier_keys.join("\n") + "\n"),
             0o600,
         )?;
     }
     for ((name, mode), text) in CA_FILES.iter().zip(texts) {
-        rotation::replace(&ca.join(name), text, *mode)?;
+        ca::replace(&ca.join(name), text, *mode)?;
     }
     Ok(())
 }

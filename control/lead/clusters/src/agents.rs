@@ -37,13 +37,12 @@ use control_model::{
     usage::Usage,
     volume::VolumeReport,
 };
-use control_raft::ProposeError;
 use control_state::{
     base::KnowledgeBase,
     clusters::ClusterState,
     command::Command,
     mode::Mode,
-    outcome::{Outcome, Refusal},
+    outcome::Refusal,
     query::{fencing, relearning},
 };
 use netmanager_api::conditions::{Conditions, REPEAT};
@@ -53,28 +52,28 @@ use tokio::{
 };
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
-use weft_identity::{CertificateInfo, Identity, Role};
+use weft_identity::{CertificateInfo, Identity};
 use weft_lead_access::limits::Limits;
 use weft_lead_leader::{
     Lead,
     ask::{Answer, Ask, AskError},
 };
 
-pub(crate) use self::lost_history::LeadStart;
-pub(crate) use self::lost_history::Streams;
-use self::lost_history::Witness;
-use crate::{Clusters, tables::SentState};
+use self::tables::SentState;
+use crate::{
+    grpc::{HELLO, cluster_of, commit, refused, unavailable},
+    lost_history::Witness,
+    state::Clusters,
+};
 
 mod conditions;
 mod declared;
 mod facts;
-mod lost_history;
 mod records;
 mod report;
+mod tables;
 mod volumes;
 
-/// Timeout for an agent's first message.
-const HELLO: Duration = Duration::from_secs(10);
 /// Messages that wait for a slow agent.
 const QUEUE: usize = 16;
 /// Number of changes that may follow a full report, however small it was.
@@ -125,38 +124,6 @@ impl LeadDoor for Clusters {
             }
         });
         Ok(Response::new(ReceiverStream::new(messages)))
-    }
-}
-
-pub(crate) fn cluster_of(identity: Option<&Identity>) -> Result<Name, Status> {
-    match identity.map(|identity| &identity.role) {
-        Some(Role::Agent { cluster }) => {
-            cluster
-                .parse()
-                .map_err(|error: control_model::name::NameError| {
-                    Status::permission_denied(error.to_string())
-                })
-        }
-        _ => Err(Status::permission_denied(
-            "this request requires an agent's certificate",
-        )),
-    }
-}
-
-pub(crate) fn unavailable(error: AskError) -> Status {
-    match error {
-        AskError::SessionOver { .. } => Status::aborted(error.to_string()),
-        AskError::Propose(ProposeError::NoRoom(_)) => Status::resource_exhausted(error.to_string()),
-        _ => Status::unavailable(error.to_string()),
-    }
-}
-
-fn refused(refusal: Refusal) -> Status {
-    match refusal {
-        Refusal::StaleSession { .. } | Refusal::ClusterLost(_) | Refusal::UnknownCluster(_) => {
-            Status::aborted(refusal.to_string())
-        }
-        _ => Status::failed_precondition(refusal.to_string()),
     }
 }
 
@@ -407,16 +374,6 @@ async fn note_certificate(lead: &Lead, cluster: &Name, ends_ms: u64) {
 /// A random session number. It is no secret: the agent also presents a certificate.
 pub(crate) fn new_session() -> u64 {
     RandomState::new().hash_one(0) >> (u64::BITS - SESSION_BITS)
-}
-
-/// Commits one command; its index.
-async fn commit(lead: &Lead, command: Command) -> Result<u64, Status> {
-    let done = lead.propose(vec![command]).await.map_err(unavailable)?;
-    let refusal = done.outcomes.into_iter().find_map(Outcome::err);
-    match refusal {
-        None => Ok(done.index),
-        Some(refusal) => Err(refused(refusal)),
-    }
 }
 
 fn round_interval(lead: &Lead) -> Duration {

@@ -36,7 +36,7 @@ use weft_lead_authority::issuer::{
 use weft_lead_leader::Lead;
 
 pub(crate) use self::nodes::MembershipService;
-use crate::agents::{cluster_of, unavailable};
+use crate::grpc::{cluster_of, unavailable};
 
 mod nodes;
 mod takeover;

@@ -3,25 +3,26 @@
 #![forbid(unsafe_code)]
 
 mod agents;
+mod call_service;
 pub mod calls;
 mod confinement;
+mod delivery;
 #[cfg(test)]
 #[path = "../../leader/src/fixture.rs"]
 mod fixture;
 pub mod fleet;
+mod grpc;
 mod joins;
+mod lost_history;
 mod relays;
 pub mod revoked;
 pub mod rollout;
-mod tables;
+mod state;
 mod transfers;
 mod uploads;
 
 use std::{
-    sync::{
-        Arc, OnceLock,
-        atomic::{AtomicBool, Ordering},
-    },
+    sync::{Arc, atomic::Ordering},
     thread::available_parallelism,
 };
 
@@ -40,33 +41,15 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use weft_identity::Credentials;
 use weft_lead_leader::Lead;
 
-use crate::{calls::Calls, joins::Renewals, uploads::Uploads};
-
-/// The state that all agents' streams and calls share.
-#[derive(Clone, Debug)]
-pub struct Clusters {
-    lead: Arc<Lead>,
-    start: agents::LeadStart,
-    streams: Arc<agents::Streams>,
-    calls: Arc<Calls>,
-    /// Limits how many streams project large rounds of tables at once.
-    turns: Arc<Semaphore>,
-    /// For relaying calls to other leads; unset if the lead runs without TLS.
-    credentials: Arc<OnceLock<Arc<Credentials>>>,
-    /// True if this lead relays nodes' datagrams on its port.
-    has_relay: Arc<AtomicBool>,
-    /// Unset if the lead has no data directory.
-    uploads: Arc<OnceLock<Arc<Uploads>>>,
-    tasks: TaskTracker,
-    shutdown: CancellationToken,
-}
+pub use crate::state::Clusters;
+use crate::{joins::Renewals, lost_history::LeadStart};
 
 impl Clusters {
     pub fn new(lead: Arc<Lead>, tasks: TaskTracker, shutdown: CancellationToken) -> Self {
         // Half of the processors stay free for Raft and the API.
         let turns = available_parallelism().map_or(1, |all| all.get().div_ceil(2));
         Self {
-            start: agents::LeadStart::of(&lead),
+            start: LeadStart::of(&lead),
             lead,
             streams: Arc::default(),
             calls: Arc::default(),

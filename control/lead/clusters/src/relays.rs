@@ -11,7 +11,7 @@ use tonic::{Request, Response, Status, Streaming};
 use weft_identity::{Identity, Role};
 use weft_lead_leader::Lead;
 
-use crate::{Clusters, agents::unavailable, revoked};
+use crate::{Clusters, grpc::unavailable, revoked};
 
 /// Least interval between the announcements that are read from one stream.
 const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(1);

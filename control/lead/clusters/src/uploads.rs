@@ -26,13 +26,12 @@ use tokio::{
 };
 
 mod allowance;
-mod delivery;
 
 /// The free space that uploads leave to the log: twice its own reserve.
 const RESERVE_BYTES: u64 = 512 << 20;
 
 /// A namespace and a digest.
-type Key = (Name, String);
+pub(crate) type Key = (Name, String);
 
 #[derive(Debug)]
 pub(crate) struct Uploads {
@@ -43,7 +42,7 @@ pub(crate) struct Uploads {
     arriving: Mutex<Vec<(Name, u64)>>,
 }
 
-fn refusal(error: &io::Error) -> Frame {
+pub(crate) fn refusal(error: &io::Error) -> Frame {
     Frame::Refused(Box::new(control_api::http::Problem {
         error: error.to_string(),
         ..Default::default()
@@ -71,11 +70,11 @@ impl Uploads {
         }
     }
 
-    fn stored(&self) -> MutexGuard<'_, BTreeMap<Key, Instant>> {
+    pub(crate) fn stored(&self) -> MutexGuard<'_, BTreeMap<Key, Instant>> {
         self.stored.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn path(&self, (namespace, digest): &Key) -> PathBuf {
+    pub(crate) fn path(&self, (namespace, digest): &Key) -> PathBuf {
         self.dir.join(format!(
             "{namespace}.{}",
             digest.trim_start_matches("sha256:")

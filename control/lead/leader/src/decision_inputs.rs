@@ -12,36 +12,21 @@ mod entry;
 mod store;
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
     io,
     sync::{Arc, Mutex, PoisonError},
-    time::Duration,
 };
 
-use control_model::placement::{Explanation, Grounds};
+use control_model::placement::Grounds;
 use control_planner::plan::Part;
-use control_raft::{Member, Storage};
-use futures::{StreamExt, future::join_all, stream::FuturesUnordered};
+use control_raft::Storage;
 use serde_json::Value;
-use tokio::{
-    sync::{self, mpsc, oneshot},
-    time::Instant,
-};
+use tokio::sync::{self, mpsc, oneshot};
 
 pub use self::entry::Entry;
-use self::{entry::HashedGrounds, store::GroundsFiles};
-use crate::Lead;
+pub(crate) use self::entry::HashedGrounds;
+use self::store::GroundsFiles;
 
-pub(crate) const TELL: &str = "/raft/v1/grounds";
-pub(crate) const FIND: &str = "/raft/v1/grounds/find";
 const QUEUE: usize = 16;
-/// Timeout of a request to a peer.
-const LIMIT: Duration = Duration::from_secs(1);
-/// Time for which an unresponsive peer is skipped.
-const SILENCE: Duration = Duration::from_secs(10);
-
-/// Maximum lookups per request; each may read every file.
-const SHOWN: usize = 16;
 
 pub(crate) type Queue = mpsc::Receiver<Arc<HashedGrounds>>;
 
@@ -56,7 +41,7 @@ pub(crate) struct GroundsStore {
 }
 
 impl GroundsStore {
-    /// Stores grounds next to the database. The queue is for [`run`].
+    /// Stores grounds next to the database. The queue is for [`crate::input_sync::run`].
     pub(crate) fn new(storage: Arc<dyn Storage>) -> (Self, Queue) {
         let (queue, waiting) = mpsc::channel(QUEUE);
         let folder = storage.folder().map(|folder| folder.join("grounds"));
@@ -107,7 +92,7 @@ impl GroundsStore {
         })
     }
 
-    async fn keep(&self, known: &Arc<HashedGrounds>, now_ms: u64) -> Option<Entry> {
+    pub(crate) async fn keep(&self, known: &Arc<HashedGrounds>, now_ms: u64) -> Option<Entry> {
         let known = known.clone();
         self.with_store(move |store| store.keep(&known, now_ms))
             .await
@@ -131,77 +116,6 @@ impl GroundsStore {
     }
 }
 
-/// Stores queued grounds and sends them to the peers.
-pub async fn run(lead: Arc<Lead>, mut queue: Queue) {
-    let mut silent: BTreeMap<u64, Instant> = BTreeMap::new();
-    while let Some(known) = queue.recv().await {
-        let Some(entry) = lead.grounds.keep(&known, lead.clock.now_ms()).await else {
-            continue;
-        };
-        silent.retain(|_, since| since.elapsed() < SILENCE);
-        let others = lead.members_by_id().into_iter();
-        let others = others.filter(|(id, _)| *id != lead.id && !silent.contains_key(id));
-        let told = others.map(|(id, member)| {
-            let (lead, entry, known) = (&lead, &entry, &known);
-            async move { (!tell(lead, &member, entry, known).await).then_some(id) }
-        });
-        let now = Instant::now();
-        let failed = join_all(told).await.into_iter().flatten();
-        silent.extend(failed.map(|id| (id, now)));
-    }
-}
-
-/// Sends a delta, or the full grounds if the peer lacks its base. Returns whether the peer answered.
-async fn tell(lead: &Lead, member: &Member, entry: &Entry, known: &HashedGrounds) -> bool {
-    let tell = async |entry: &Entry| {
-        lead.network
-            .post::<_, bool>(member, TELL, entry, LIMIT)
-            .await
-    };
-    let told = match tell(entry).await {
-        Ok(false) => tell(&Entry::whole(known)).await,
-        told => told,
-    };
-    told.is_ok()
-}
-
-impl Lead {
-    /// The grounds that decisions name, by their hash; nothing where no lead has them. Of many the first [`SHOWN`].
-    pub async fn grounds_of(&self, slots: &[Explanation]) -> BTreeMap<String, Option<Grounds>> {
-        let decisions = slots.iter().flat_map(|slot| &slot.decision);
-        let named: BTreeSet<_> = decisions.flat_map(|it| &it.grounds).collect();
-        let found = named.into_iter().take(SHOWN).map(|hash| async {
-            let grounds = self.find_grounds(hash).await;
-            (hash.to_string(), grounds)
-        });
-        join_all(found).await.into_iter().collect()
-    }
-
-    /// The grounds with `hash`, wherever they are kept.
-    async fn find_grounds(&self, hash: &str) -> Option<Grounds> {
-        if let Some(value) = self.grounds.find(hash.to_owned()).await {
-            return serde_json::from_value(value).ok();
-        }
-        let others = self.members_by_id().into_iter();
-        let others = others.filter(|(id, _)| *id != self.id);
-        let mut asked: FuturesUnordered<_> = others
-            .map(|(_, member)| async move {
-                let found = self.network.post(&member, FIND, &hash, LIMIT);
-                found.await.ok().flatten()
-            })
-            .collect();
-        while let Some(found) = asked.next().await {
-            let known = found
-                .map(HashedGrounds::of)
-                .filter(|known| known.hash == hash);
-            if let Some(known) = known {
-                return serde_json::from_value(known.value).ok();
-            }
-        }
-        None
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use std::{
@@ -212,7 +126,7 @@ mod tests {
     };
 
     use control_raft::{Boxed, DiskError};
-    use futures::FutureExt;
+    use futures::{FutureExt, future::join_all};
     use redb::{Builder, Database};
 
     use super::*;

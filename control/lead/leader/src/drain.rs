@@ -20,14 +20,12 @@ use tokio::{
 };
 
 use crate::{
-    Lead,
     ask::{Answer, Ask, AskError},
-    members::ABOUT_LEASES,
+    lead::{Lead, TransferWaiter},
 };
 
 /// The new leader's name.
 type Outcome = Result<String, AskError>;
-pub(crate) type TransferWaiter = oneshot::Sender<Outcome>;
 
 pub struct TransferRequest {
     /// The lead that should step down; `None` if no leader was known.
@@ -35,10 +33,6 @@ pub struct TransferRequest {
     /// The result of a transfer that was already running.
     joined: Option<oneshot::Receiver<Outcome>>,
 }
-
-/// Maximum duration of a transfer in leases, excluding round trips. It includes one to flush pending proposals, and one
-/// to hear a majority again after a failure.
-pub(crate) const LEASES: u32 = ABOUT_LEASES + 1 + HandOver::LEASES + 1;
 
 /// Marks a transfer as running until it is dropped.
 struct TransferGuard<'a>(&'a AtomicBool);

@@ -18,7 +18,7 @@ use tokio::{
     task::JoinSet,
 };
 
-use crate::ask::{ASK, Answer, Ask, AskError, limit_for};
+use crate::request::{ASK, Answer, Ask, AskError, limit_for};
 
 type Reply = Result<Answer, AskError>;
 type SharedReply = Shared<BoxFuture<'static, Reply>>;

@@ -6,18 +6,21 @@ use std::{
 };
 
 use control_raft::{
-    CheckpointLog, Clock, Election, Group, Member, Network, Pace, Proposer, Replica, Server,
-    WorkerPool,
+    CheckpointLog, Clock, DiskReserve, Election, Group, Member, Network, Pace, Proposer, Replica,
+    Server, WorkerPool,
 };
 use control_state::command::{Command, Signed};
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{mpsc, oneshot, watch};
 use weft_lead_authority::issuer::Issuer;
 
 use crate::{
-    clocks::Clocks, conditions::MeshConditions, decision_inputs::GroundsStore,
-    disk::watch::DiskState, drain, forwarder::Forwarder, leases::Leases, metrics::Counters,
-    rendezvous::Rendezvous, usage::UsageState,
+    clocks::Clocks, conditions::MeshConditions, counters::Counters, decision_inputs::GroundsStore,
+    forwarder::Forwarder, leases::Leases, rendezvous::Rendezvous, request::AskError,
+    usage_state::UsageState,
 };
+
+/// Receives the new leader's name.
+pub(crate) type TransferWaiter = oneshot::Sender<Result<String, AskError>>;
 
 /// Progress of the control loop.
 #[derive(Clone, Copy, Debug, Default)]
@@ -26,6 +29,14 @@ pub(crate) struct PlanProgress {
     pub(crate) seen: u64,
     /// The last entry of the resulting plan.
     pub(crate) done: u64,
+}
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct DiskState {
+    /// Its own; `None` while nobody knows.
+    pub(crate) own: Option<DiskReserve>,
+    /// The reason that this leader refuses changes.
+    pub(crate) closed: Option<String>,
 }
 
 /// One member of the group. Its Raft machinery and the leader's bookkeeping are private to this crate.
@@ -66,7 +77,7 @@ pub struct Lead {
     /// Set by each probe from another lead, and cleared by [`crate::reachability`].
     pub(crate) is_probed: AtomicBool,
     /// Requests for a leadership transfer.
-    pub(crate) drain: mpsc::Sender<drain::TransferWaiter>,
+    pub(crate) drain: mpsc::Sender<TransferWaiter>,
     /// Proposers hold it shared, from before they check `gives_way`. A leader takes it exclusively to wait until all
     /// pending proposals are in the log.
     pub(crate) proposing: tokio::sync::RwLock<()>,

@@ -9,6 +9,7 @@ mod conditions;
 mod consistency;
 pub mod contact;
 mod control;
+mod counters;
 pub mod decision_inputs;
 mod disk;
 mod drain;
@@ -16,6 +17,7 @@ mod drain;
 mod fixture;
 mod forwarder;
 pub mod founders;
+mod input_sync;
 pub mod join;
 mod lead;
 pub mod leases;
@@ -25,12 +27,12 @@ pub mod metrics;
 pub mod peers;
 mod probe;
 mod reachability;
+mod records;
 mod rendezvous;
+mod rendezvous_sync;
+mod request;
 mod timekeeper;
 mod usage;
+mod usage_state;
 
-pub use crate::{
-    lead::Lead,
-    rendezvous::Rendezvous,
-    usage::{Live, Observations},
-};
+pub use crate::{lead::Lead, rendezvous::Rendezvous, usage::Observations, usage_state::Live};

@@ -20,16 +20,16 @@ use crate::{
     clocks::Clocks,
     conditions::MeshConditions,
     consistency, contact, control,
-    decision_inputs::{self, GroundsStore},
+    counters::{CountedLog, Counters, TimedStorage},
+    decision_inputs::GroundsStore,
     disk, drain,
     forwarder::Forwarder,
+    input_sync,
     join::Join,
     lead::PlanProgress,
     leases::Leases,
-    members,
-    metrics::{CountedLog, Counters, TimedStorage},
-    probe, reachability, rendezvous, timekeeper,
-    usage::{self, UsageState},
+    members, probe, reachability, rendezvous_sync, timekeeper, usage,
+    usage_state::UsageState,
 };
 
 /// Settings that do not depend on sockets or files.
@@ -158,9 +158,9 @@ pub async fn start(
     tasks.spawn(until(shutdown.clone(), looking));
     tasks.spawn(until(
         shutdown.clone(),
-        decision_inputs::run(lead.clone(), unkept),
+        input_sync::run(lead.clone(), unkept),
     ));
-    tasks.spawn(until(shutdown.clone(), rendezvous::run(lead.clone())));
+    tasks.spawn(until(shutdown.clone(), rendezvous_sync::run(lead.clone())));
     tasks.spawn(until(shutdown.clone(), timekeeper::run(lead.clone())));
     let control = control::run(lead.clone(), settings.mesh);
     tasks.spawn(until(shutdown.clone(), control));

@@ -15,14 +15,13 @@ use tokio::time::{sleep, timeout};
 use weft_lead_authority::issuer::Issuer;
 
 use crate::{
-    Lead,
     ask::{Answer, Ask, AskError, MemberKey},
+    lead::Lead,
+    request::ABOUT_LEASES,
 };
 
 /// The path of a lead's status.
 pub const ABOUT: &str = "/raft/v1/about";
-/// Timeout of a status request in leases, long enough for a busy member.
-pub(crate) const ABOUT_LEASES: u32 = 2;
 /// Polling interval of [`steward`] during a change.
 const ROUND: Duration = Duration::from_millis(100);
 /// Timeout of a membership change.

@@ -20,10 +20,10 @@ use weft_identity::{Identity, Role};
 use crate::{
     Lead, addresses,
     ask::{Answer, Ask, AskError, MemberKey},
-    decision_inputs::{self, Entry},
-    founders,
+    decision_inputs::Entry,
+    founders, input_sync,
     join::SEAT,
-    members, rendezvous, usage,
+    members, rendezvous_sync, usage,
 };
 
 /// The largest message of a lead, bytes.
@@ -41,10 +41,10 @@ pub fn routes(lead: Arc<Lead>) -> Router {
         .route(members::ABOUT, post(about))
         .route(PULSE, post(pulse))
         .route(addresses::HERE, post(here))
-        .route(decision_inputs::TELL, post(hear_grounds))
-        .route(decision_inputs::FIND, post(find_grounds))
-        .route(rendezvous::POLL, post(poll_rendezvous))
-        .route(rendezvous::ANNOUNCE, post(announce))
+        .route(input_sync::TELL, post(hear_grounds))
+        .route(input_sync::FIND, post(find_grounds))
+        .route(rendezvous_sync::POLL, post(poll_rendezvous))
+        .route(rendezvous_sync::ANNOUNCE, post(announce))
         .route(usage::FORWARD, post(hear_usage))
         .route(usage::LIVE, post(live))
         .route(usage::REPORT, post(report))

@@ -12,34 +12,14 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::Arc,
     time::Duration,
 };
 
-use control_raft::Member;
-use netmanager_api::beat;
 use netmanager_api::conditions::{NodeCandidates, STALE};
 use serde::{Deserialize, Serialize};
-use tokio::{
-    sync::watch,
-    time::{sleep, timeout},
-};
-
-use crate::Lead;
-
-pub(crate) const POLL: &str = "/raft/v1/rendezvous";
-pub(crate) const ANNOUNCE: &str = "/raft/v1/announce";
 
 /// The unit of ages, and the back-off after a failed poll.
-const TICK: Duration = Duration::from_secs(1);
-/// The leader holds a poll this long if nothing changes.
-const POLL_WAIT: Duration = Duration::from_secs(10);
-/// Limit of a request to the leader, beyond that wait.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(4);
-/// Changes within this time are fetched together.
-const COALESCE: Duration = Duration::from_millis(50);
-/// Further pause per node of a copy, so that a large mesh is not copied more often than it can afford.
-const COALESCE_PER_NODE: Duration = Duration::from_micros(100);
+pub(crate) const TICK: Duration = Duration::from_secs(1);
 /// Limit of relays: each node may connect to every one.
 const MAX_RELAYS: usize = 32;
 
@@ -71,7 +51,7 @@ fn age<K: Ord, T>(entries: &mut BTreeMap<K, Entry<T>>) -> bool {
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Rendezvous {
     /// Counts one leader's changes.
-    version: u64,
+    pub(crate) version: u64,
     candidates: BTreeMap<u32, Entry<NodeCandidates>>,
     /// Addresses by relay name.
     relays: BTreeMap<String, Entry<Vec<String>>>,
@@ -84,6 +64,10 @@ pub struct Rendezvous {
 }
 
 impl Rendezvous {
+    pub(crate) fn node_count(&self) -> usize {
+        self.candidates.len()
+    }
+
     pub fn candidates_of(&self, nodes: &BTreeSet<u32>) -> Vec<NodeCandidates> {
         let known = nodes.iter().filter_map(|node| self.candidates.get(node));
         known.map(|entry| entry.value.clone()).collect()
@@ -99,7 +83,7 @@ impl Rendezvous {
 
     /// Stores the candidates that a cluster reports. Those that it leaves out expire: an agent that has just started
     /// does not know its nodes' yet.
-    fn report(&mut self, candidates: Vec<NodeCandidates>) -> bool {
+    pub(crate) fn report(&mut self, candidates: Vec<NodeCandidates>) -> bool {
         let mut has_changed = false;
         for candidates in candidates {
             has_changed |= put(&mut self.candidates, candidates.node, candidates);
@@ -107,7 +91,7 @@ impl Rendezvous {
         has_changed
     }
 
-    fn announce(&mut self, name: String, addresses: Vec<String>) -> bool {
+    pub(crate) fn announce(&mut self, name: String, addresses: Vec<String>) -> bool {
         if self.relays.len() >= MAX_RELAYS && !self.relays.contains_key(&name) {
             tracing::warn!(
                 relay = name,
@@ -119,116 +103,11 @@ impl Rendezvous {
         put(&mut self.relays, name, addresses)
     }
 
-    fn tick(&mut self) -> bool {
+    pub(crate) fn tick(&mut self) -> bool {
         self.age += TICK.as_secs();
         let completes = !self.is_complete && self.age > STALE.as_secs();
         self.is_complete |= completes;
         completes | age(&mut self.candidates) | age(&mut self.relays)
-    }
-}
-
-impl Lead {
-    /// This lead's copy.
-    pub fn rendezvous(&self) -> watch::Receiver<Rendezvous> {
-        self.rendezvous.subscribe()
-    }
-
-    /// Applies a change as the leader. `change` returns true if others must learn of it.
-    fn change_rendezvous(&self, change: impl FnOnce(&mut Rendezvous) -> bool) {
-        self.rendezvous.send_if_modified(|rendezvous| {
-            let has_changed = change(rendezvous);
-            rendezvous.version += u64::from(has_changed);
-            has_changed
-        });
-    }
-
-    pub(crate) fn note_candidates(&self, candidates: Vec<NodeCandidates>) {
-        self.change_rendezvous(|it| it.report(candidates));
-    }
-
-    /// Hands a relay's addresses to the leader, once: the relay repeats them.
-    pub async fn announce_relay(&self, name: String, addresses: Vec<String>) {
-        match self.leader() {
-            Some((id, leader)) if id != self.id => {
-                let message = (name, addresses);
-                let posted =
-                    self.network
-                        .post::<_, ()>(&leader, ANNOUNCE, &message, ANSWER_TIMEOUT);
-                if let Err(error) = posted.await {
-                    tracing::debug!(relay = message.0, %error, "failed to announce a relay");
-                }
-            }
-            _ => self.note_relay(name, addresses),
-        }
-    }
-
-    pub(crate) fn note_relay(&self, name: String, addresses: Vec<String>) {
-        if self.leads() {
-            self.change_rendezvous(|it| it.announce(name, addresses));
-        }
-    }
-
-    /// Answers a poll as soon as the version is not `seen`; `None` if it stays so.
-    pub(crate) async fn poll_rendezvous(&self, seen: Option<u64>) -> Option<Rendezvous> {
-        let mut rendezvous = self.rendezvous();
-        let changed = rendezvous.wait_for(|it| Some(it.version) != seen);
-        let changed = timeout(POLL_WAIT, changed).await.ok()?.ok()?;
-        Some(changed.clone())
-    }
-}
-
-/// Ages the entries while this lead leads, and copies the leader's otherwise.
-pub(crate) async fn run(lead: Arc<Lead>) {
-    let mut standings = lead.group.watch();
-    loop {
-        let leader = lead.leader();
-        let id = leader.as_ref().map(|(id, _)| *id);
-        let work = async {
-            match &leader {
-                Some((id, member)) if *id != lead.id => copy(&lead, member).await,
-                Some(_) => expire(&lead).await,
-                None => std::future::pending().await,
-            }
-        };
-        let replaced = standings.find(|it| (it.leader().map(|(id, _)| id) != id).then_some(()));
-        tokio::select! {
-            biased;
-            replaced = replaced => if replaced.is_err() {
-                return;
-            },
-            () = work => {}
-        }
-    }
-}
-
-async fn expire(lead: &Lead) {
-    loop {
-        beat::sleep(TICK).await;
-        // Without a majority it takes no reports either.
-        if lead.has_majority() {
-            lead.change_rendezvous(Rendezvous::tick);
-        }
-    }
-}
-
-/// Returns after a failure, since the leader's address or versions may have changed.
-async fn copy(lead: &Lead, leader: &Member) {
-    let mut seen: Option<u64> = None;
-    loop {
-        let limit = POLL_WAIT + ANSWER_TIMEOUT;
-        let copy: Option<Rendezvous> = match lead.network.post(leader, POLL, &seen, limit).await {
-            Ok(copy) => copy,
-            Err(error) => {
-                tracing::debug!(%error, "failed to fetch nodes' candidate addresses and the list of relays");
-                return sleep(TICK).await;
-            }
-        };
-        if let Some(copy) = copy {
-            seen = Some(copy.version);
-            let nodes = u32::try_from(copy.candidates.len()).unwrap_or(u32::MAX);
-            lead.rendezvous.send_replace(copy);
-            sleep(COALESCE + nodes * COALESCE_PER_NODE).await;
-        }
     }
 }
 

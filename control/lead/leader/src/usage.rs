@@ -10,64 +10,55 @@
 
 mod files;
 mod monitor;
-mod records;
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    mem,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{collections::BTreeSet, mem, sync::Arc, time::Duration};
 
 use axum::http::StatusCode;
 use control_model::{
-    name::{AppName, Name, ServiceName},
+    name::{AppName, Name},
     paths::ClusterPairs,
     placement::Measurements,
-    usage::{INTERVAL, Usage},
+    usage::Usage,
 };
 use control_planner::{
-    autoscale::Status,
     events::EventLog,
     health::Evidence,
-    ledger::{Account, Report, SeriesQuery, Span, Step},
-    measured::{CallSeries, Calls, InstanceReadings, Loads, NetworkLoad},
+    ledger::{Report, SeriesQuery, Span, Step},
+    measured::CallSeries,
 };
 use control_raft::{Member, PostError, Storage};
-use serde::{Deserialize, Serialize, de::DeserializeOwned};
-use tokio::{
-    sync::Notify,
-    time::{Instant, sleep},
-};
+use futures::future::join_all;
+use netmanager_api::beat;
+use serde::{Serialize, de::DeserializeOwned};
+use tokio::time::{Instant, sleep};
 
-use self::records::Records;
-pub(crate) use self::records::{FETCH, Have};
-use crate::{Lead, ask::AskError};
+pub(crate) use crate::records::Have;
+use crate::{
+    ask::AskError,
+    lead::Lead,
+    records::Scope,
+    usage_state::{Batch, Inbox, Live, lock},
+};
 
 pub(crate) const FORWARD: &str = "/raft/v1/usage";
 pub(crate) const LIVE: &str = "/raft/v1/usage/live";
 pub(crate) const REPORT: &str = "/raft/v1/usage/report";
 pub(crate) const SERIES: &str = "/raft/v1/usage/series";
 pub(crate) const TRAFFIC: &str = "/raft/v1/usage/traffic";
-/// A cluster's usage is missing once it is this old.
-const STALE: Duration = INTERVAL.saturating_mul(3);
+pub(crate) const FETCH: &str = "/raft/v1/usage/records";
 /// Reports that arrive within this time are forwarded together, however many clusters there are.
 const GATHER: Duration = Duration::from_millis(500);
 /// A batch is closed at this many rows, which keeps it within a lead's largest message.
 const BATCH_ROWS: usize = 20_000;
 /// Timeout of a request to another lead.
 const TIMEOUT: Duration = Duration::from_secs(2);
+/// Shorter than the lag of [`Lead::planning_measurements`].
+const POLL_INTERVAL: Duration = Duration::from_secs(3);
+/// Polls per copy of the ledger, which changes all the time.
+const POLLS_PER_LEDGER: u64 = 10;
 
-/// The leader's view of the last few seconds.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct Live {
-    pub loads: Loads,
-    pub autoscalers: BTreeMap<ServiceName, Status>,
-    pub network: NetworkLoad,
-    pub calls: Calls,
-    pub instances: InstanceReadings,
-}
+/// Timeout of a follower's request, which nobody waits for.
+const FOLLOW_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The facts outside the log that every lead has, for the judge of health.
 #[derive(Debug)]
@@ -83,60 +74,6 @@ impl Observations {
             measurements: &self.measurements,
             calls: live.map(|it| &it.calls),
         }
-    }
-}
-
-impl Live {
-    /// The part about an application's services, and the links of these and of their callers.
-    fn of(&self, app: &AppName) -> Self {
-        fn only<T: Clone>(
-            all: &BTreeMap<ServiceName, T>,
-            keep: impl Fn(&ServiceName, &T) -> bool,
-        ) -> BTreeMap<ServiceName, T> {
-            let kept = all.iter().filter(|(service, it)| keep(service, it));
-            kept.map(|(service, it)| (service.clone(), it.clone()))
-                .collect()
-        }
-        Self {
-            loads: Loads {
-                services: only(&self.loads.services, |it, _| it.is_of(app)),
-                links: only(&self.loads.links, |from, links| {
-                    from.is_of(app) || links.keys().any(|to| to.is_of(app))
-                }),
-                callers: only(&self.loads.callers, |from, it| {
-                    from.is_of(app) || it.called.iter().any(|to| to.is_of(app))
-                }),
-            },
-            instances: only(&self.instances, |it, _| it.is_of(app)),
-            autoscalers: only(&self.autoscalers, |it, _| it.is_of(app)),
-            network: NetworkLoad {
-                refused: only(&self.network.refused, |it, _| it.is_of(app)),
-                ..NetworkLoad::default()
-            },
-            calls: Calls {
-                services: only(&self.calls.services, |it, _| it.is_of(app)),
-                links: only(&self.calls.links, |from, links| {
-                    from.is_of(app) || links.keys().any(|to| to.is_of(app))
-                }),
-            },
-        }
-    }
-}
-
-type Batch = Vec<(Name, Arc<Usage>)>;
-
-/// The newest report of each cluster.
-#[derive(Debug, Default)]
-struct Inbox(BTreeMap<Name, (Arc<Usage>, Instant)>);
-
-impl Inbox {
-    /// The reports that are not stale; the others are dropped.
-    fn current(&mut self) -> Batch {
-        self.0.retain(|_, (_, at)| at.elapsed() < STALE);
-        let reports = self.0.iter();
-        reports
-            .map(|(cluster, (usage, _))| (cluster.clone(), usage.clone()))
-            .collect()
     }
 }
 
@@ -156,47 +93,6 @@ fn batches(reports: Batch) -> Vec<Batch> {
         }
     }
     batches
-}
-
-#[derive(Debug, Default)]
-pub(crate) struct UsageState {
-    inbox: Mutex<Inbox>,
-    arrived: Notify,
-    records: Mutex<Records>,
-    /// `None` unless this lead leads and has collected the records of earlier leaders.
-    planning: Mutex<Option<Arc<Measurements>>>,
-    live: Mutex<Arc<Live>>,
-    /// The amounts that this process has booked as the leader.
-    booked: Mutex<BTreeMap<AppName, Account>>,
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
-impl UsageState {
-    pub(crate) fn booked(&self) -> BTreeMap<AppName, Account> {
-        lock(&self.booked).clone()
-    }
-
-    /// This lead's own view, which is empty unless it leads.
-    pub(crate) fn live(&self, app: Option<&AppName>) -> Arc<Live> {
-        let live = lock(&self.live).clone();
-        match app {
-            Some(app) => Arc::new(live.of(app)),
-            None => live,
-        }
-    }
-
-    pub(crate) fn traffic(&self, clusters: &BTreeSet<Name>) -> ClusterPairs<u64> {
-        let (live, mut among) = (self.live(None), ClusterPairs::default());
-        for (a, b, bytes_s) in live.network.bytes_s.iter() {
-            if clusters.contains(a) && clusters.contains(b) {
-                among.set(a, b, Some(*bytes_s));
-            }
-        }
-        among
-    }
 }
 
 impl Lead {
@@ -340,7 +236,7 @@ async fn take_roles(lead: &Lead) {
         let work = async {
             match &leader {
                 Some((id, member)) if *id != lead.id => {
-                    futures::join!(forward(lead, member), records::follow(lead, member));
+                    futures::join!(forward(lead, member), follow(lead, member));
                 }
                 Some(_) => monitor::run(lead).await,
                 None => std::future::pending().await,
@@ -378,13 +274,53 @@ async fn forward(lead: &Lead, leader: &Member) {
     }
 }
 
+/// Fetches what `peer` has to add, page by page.
+async fn fetch(lead: &Lead, peer: &Member, scope: Scope, limit: Duration) {
+    lock(&lead.usage.records).calls.expire(lead.clock.now_ms());
+    loop {
+        let have = lock(&lead.usage.records).have(scope);
+        let missing = match lead.network.post(peer, FETCH, &have, limit).await {
+            Ok(missing) => missing,
+            Err(error) => {
+                tracing::debug!(%error, peer = peer.name, "failed to fetch measurements and the cost ledger");
+                return;
+            }
+        };
+        if !lock(&lead.usage.records).take(missing) {
+            return;
+        }
+    }
+}
+
+/// Copies the leader's records for as long as it leads.
+async fn follow(lead: &Lead, leader: &Member) {
+    for poll in 0_u64.. {
+        let scope = match poll % POLLS_PER_LEDGER {
+            0 => Scope::All,
+            _ => Scope::Learnt,
+        };
+        fetch(lead, leader, scope, FOLLOW_TIMEOUT).await;
+        beat::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Takes the best records of all other leads that answer.
+async fn collect(lead: &Lead) {
+    let members = lead.members_by_id();
+    let peers = members.iter().filter(|(id, _)| *id != lead.id);
+    let fetches: Vec<_> = peers
+        .map(|(_, peer)| fetch(lead, peer, Scope::All, TIMEOUT))
+        .collect();
+    join_all(fetches).await;
+}
+
 #[cfg(test)]
 mod tests {
     use control_model::usage::{EnteringUsage, Rate};
     use control_planner::measured::ServiceLoad;
 
     use super::*;
-    use crate::fixture::edge;
+    use crate::{fixture::edge, usage_state::STALE};
 
     #[tokio::test(start_paused = true)]
     async fn a_report_stands_until_the_third_one_after_it_is_due() {

@@ -21,7 +21,7 @@ use rustls::{
 use weft_identity::SERVER_NAME;
 use weft_lead_leader::Lead;
 
-use crate::Options;
+use crate::options::Options;
 
 /// The prefix of a name that stands for the addresses of a cluster's nodes.
 pub const NODES_OF: &str = "nodes/";

@@ -27,9 +27,7 @@ mod outlook;
 mod overview;
 mod page;
 mod partitions;
-mod paths;
 mod plan;
-mod publish;
 mod quotas;
 mod readiness;
 mod report;
@@ -39,7 +37,7 @@ mod routes;
 mod scope;
 mod secrets;
 mod security;
-pub mod show;
+mod status;
 mod uploads;
 mod volumes;
 mod watch;
@@ -73,6 +71,7 @@ use weft_lead_leader::Lead;
 use crate::{
     idempotency::{Keys, Request},
     jobs::Jobs,
+    show,
     watches::{self, Watches},
 };
 
@@ -96,7 +95,7 @@ pub struct Users {
     lead: Arc<Lead>,
     clusters: Arc<Clusters>,
     watches: Arc<Watches>,
-    pub(crate) keys: Arc<Keys>,
+    keys: Arc<Keys>,
     jobs: Jobs,
     previews: Jobs,
     readiness: Arc<readiness::ReadinessCache>,
@@ -125,6 +124,12 @@ impl Users {
             .route_layer(from_fn_with_state(self.lead.clone(), around_handler))
             .method_not_allowed_fallback(no_method);
         router.fallback(no_path).with_state(self.clone())
+    }
+}
+
+impl FromRef<Users> for Arc<Keys> {
+    fn from_ref(users: &Users) -> Self {
+        users.keys.clone()
     }
 }
 

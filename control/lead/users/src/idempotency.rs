@@ -7,7 +7,10 @@ use std::sync::{
     atomic::{AtomicU64, Ordering},
 };
 
-use axum::{extract::FromRequestParts, http::request::Parts};
+use axum::{
+    extract::{FromRef, FromRequestParts},
+    http::request::Parts,
+};
 use control_api::http::KEY;
 use control_state::{
     command::{Command, Once, Signed},
@@ -18,8 +21,6 @@ use control_state::{
 use weft_identity::fingerprint;
 use weft_lead_access::{caller::Caller, problem::Refusal};
 use weft_lead_leader::Lead;
-
-use crate::api::Users;
 
 /// The longest key of a caller's, characters.
 const LONGEST: usize = 64;
@@ -57,10 +58,13 @@ pub(crate) struct Key {
     place: String,
 }
 
-impl FromRequestParts<Users> for Key {
+impl<S: Send + Sync> FromRequestParts<S> for Key
+where
+    Arc<Keys>: FromRef<S>,
+{
     type Rejection = Refusal;
 
-    async fn from_request_parts(parts: &mut Parts, users: &Users) -> Result<Self, Refusal> {
+    async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, Refusal> {
         let caller = parts.extensions.get::<Caller>();
         let user = caller.map(|caller| caller.name.clone());
         let user = user.ok_or_else(Refusal::nobody)?;
@@ -75,7 +79,7 @@ impl FromRequestParts<Users> for Key {
         });
         Ok(Self {
             user,
-            keys: users.keys.clone(),
+            keys: FromRef::from_ref(state),
             chosen: chosen.transpose()?,
             place: format!(
                 "{} {}?{}",

@@ -4,4 +4,5 @@
 pub mod api;
 mod idempotency;
 mod jobs;
+mod show;
 pub mod watches;

@@ -5,10 +5,10 @@ use std::{fmt, io, sync::Arc};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
-use crate::{
-    disk::{Disk, DiskError, ODD, put},
-    rounded,
-    world::{FILE, Storage},
+use crate::disk::{
+    Disk, DiskError, ODD, put,
+    space::rounded,
+    storage::{FILE, Storage},
 };
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -4,7 +4,7 @@
 
 use redb::{Database, ReadableDatabase, TableDefinition, TableError, WriteTransaction};
 
-use crate::{DiskError, Flaw};
+use super::{DiskError, failure::Flaw};
 
 pub(crate) const LOG: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("entries");
 pub(crate) const VALUES: TableDefinition<'_, &str, &[u8]> = TableDefinition::new("values");

@@ -8,7 +8,7 @@ use std::{
 use redb::{StorageBackend, backends::InMemoryBackend};
 
 use super::*;
-use crate::{Space, disk::failure::Full, world::Boxed};
+use crate::{Space, disk::failure::Full, type_config::Boxed};
 
 mod damage;
 mod records;

@@ -19,10 +19,10 @@ use tokio::{
 };
 
 use crate::{
-    LogId, Raft, Types,
     disk::{Disk, DiskError, put},
     lease::Promise,
     log::writer::UnflushedLog,
+    type_config::{LogId, Raft, Types},
 };
 
 /// Key of the upper bound on a promise's duration, in milliseconds.

@@ -6,7 +6,7 @@ use std::{
     ops::{Bound, RangeBounds},
 };
 
-use crate::Entry;
+use crate::{disk::ByteBudget, type_config::Entry};
 
 /// Cache capacity in bytes of encoded entries.
 const LIMIT: usize = 8 << 20;
@@ -14,34 +14,6 @@ const LIMIT: usize = 8 << 20;
 const SOFT_LIMIT: usize = 128 << 10;
 /// Entries that a peer which keeps up may still need.
 const IN_FLIGHT: usize = 8;
-
-/// Limits the encoded bytes of one read. The first entry is always admitted.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct ByteBudget {
-    left: usize,
-    is_empty: bool,
-}
-
-impl ByteBudget {
-    pub(crate) fn new(bytes: usize) -> Self {
-        Self {
-            left: bytes,
-            is_empty: true,
-        }
-    }
-
-    pub(crate) fn unlimited() -> Self {
-        Self::new(usize::MAX)
-    }
-
-    /// Charges an entry of `size` bytes and returns whether it is admitted.
-    pub(crate) fn takes(&mut self, size: usize) -> bool {
-        let fits = self.left.checked_sub(size);
-        let is_first = std::mem::take(&mut self.is_empty);
-        self.left = fits.unwrap_or(0);
-        fits.is_some() || is_first
-    }
-}
 
 /// The newest entries of the log, without gaps.
 #[derive(Debug, Default)]

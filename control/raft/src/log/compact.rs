@@ -10,7 +10,7 @@ use std::{collections::VecDeque, time::Duration};
 
 use tokio::{sync::watch, time::timeout};
 
-use crate::{LogId, Raft};
+use crate::type_config::{LogId, Raft};
 
 /// Time to wait for a snapshot or a purge before requesting it again.
 const RETRY_AFTER: Duration = Duration::from_secs(300);

@@ -16,7 +16,10 @@ use std::{fmt::Debug, iter, ops::RangeBounds};
 
 use openraft::{OptionalSend, RaftLogReader, StorageError};
 
-use crate::{Entry, Types, log::LogStore};
+use crate::{
+    log::LogStore,
+    type_config::{Entry, Types},
+};
 
 #[derive(Debug)]
 pub(crate) struct ProbingReader {

@@ -32,8 +32,8 @@ use tokio::{
 };
 
 use crate::{
-    Membership,
     disk::{Disk, DiskError, Write},
+    type_config::Membership,
 };
 
 #[derive(Clone, Debug, Default)]

@@ -38,10 +38,11 @@ use tokio::time::{sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::{
-    Entry, LogId, Member, Types, Vote, encode,
+    codec::encode,
     log::reader::are_rungs,
     net::{Failure, Network, Peer},
     snapshot::transfer::SnapshotSender,
+    type_config::{Entry, LogId, Member, Types, Vote},
 };
 
 /// Path of entries and heartbeats.

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
 use super::packed::sha256;
-use crate::{LogId, encode};
+use crate::{codec::encode, type_config::LogId};
 
 /// Number of checkpoints kept, which limits how far a peer may lag and still be compared.
 const KEPT: usize = 8;

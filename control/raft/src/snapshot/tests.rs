@@ -8,10 +8,10 @@ use redb::{Builder, Database, backends::InMemoryBackend};
 
 use super::*;
 use crate::{
-    StoredMembership,
+    disk::storage::Storage,
     snapshot::packed::tests::noise,
     tests::log_id,
-    world::{Boxed, Storage},
+    type_config::{Boxed, StoredMembership},
 };
 
 /// An in-memory disk that fails after a set number of writes.

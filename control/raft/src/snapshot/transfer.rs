@@ -31,7 +31,7 @@ use openraft::{
 use tokio::time::sleep;
 
 use super::packed::sha256;
-use crate::{Raft, SnapshotMeta, Types, Vote};
+use crate::type_config::{Raft, SnapshotMeta, Types, Vote};
 
 /// Chunk size in bytes. An encoded chunk meets its timeout on any link on which entries meet theirs
 /// ([`crate::net::link`]).

@@ -14,7 +14,7 @@ use control_api::{
 use control_model::name::Name;
 use netmanager_api::dial::{HostPort, HostPortError};
 use weft_agent::certificates::join::fetch_sealed_ca;
-use weft_identity::{Access, Role, fingerprints_of_file};
+use weft_identity::{Role, fingerprints_of_file};
 use weft_lead::{
     DATABASE,
     authority::{self, Lifetime, MeshFile, seal},
@@ -26,18 +26,17 @@ use super::{
     settings::{LEAD_ENV, Settings},
 };
 use crate::{
-    admin::leads::settled,
     client::{
         ApiRequest, Leads,
         context::{Context, Contexts},
-        runtime,
+        runtime, settled,
     },
+    credentials::{ADMIN, admin_role},
 };
 
 pub(crate) const LEAD_PORT: u16 = 7000;
 /// Directories in `/etc/weft`.
 pub(crate) const CA: &str = "ca";
-pub(crate) const ADMIN: &str = "admin";
 
 pub(crate) fn lead_address(text: &str) -> Result<HostPort, HostPortError> {
     match text.parse::<IpAddr>() {
@@ -45,13 +44,6 @@ pub(crate) fn lead_address(text: &str) -> Result<HostPort, HostPortError> {
         Err(_) => text
             .parse()
             .or_else(|_| format!("{text}:{LEAD_PORT}").parse()),
-    }
-}
-
-pub(crate) fn admin_role() -> Role {
-    Role::User {
-        name: ADMIN.to_owned(),
-        access: Access::Admin,
     }
 }
 

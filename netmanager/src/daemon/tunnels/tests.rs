@@ -6,10 +6,12 @@ use std::{
 use netmanager_api::table::{Mesh, Node, Revision};
 
 use super::*;
-use crate::wireguard::{
-    Kind, Report,
+use crate::{
     key::PublicKey,
-    peers::{PeerOp, WantedPeer},
+    wireguard::{
+        Kind, Report,
+        peers::{PeerOp, WantedPeer},
+    },
 };
 
 /// Keeps the sets of peers that were applied, oldest first.

@@ -3,7 +3,10 @@ use std::net::IpAddr;
 use ebpf_common::layout::{BACKEND_DRAINING, BACKEND_LIVE, VIP_CALLERS};
 
 use super::*;
-use crate::observe::{BackendName, VipName};
+use crate::{
+    datapath::AddressInfo,
+    observe::{BackendName, VipName},
+};
 
 /// Maps in memory.
 #[derive(Clone, Default)]

@@ -18,10 +18,7 @@ use netmanager_api::table::{
 };
 
 use super::{Planner, ServiceAllocation, Views};
-use crate::{
-    janitor::Permits,
-    plan::{PodEndpoint, PortSets, Shortage},
-};
+use crate::plan::{Permits, PodEndpoint, PortSets, Shortage};
 
 /// This node's endpoints, indexed by the names that links and grants use.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -1,7 +1,7 @@
 use netmanager_api::table::ingress::{IngressPolicy, IngressRule};
 
 use super::*;
-use crate::janitor::Permits;
+use crate::plan::Permits;
 
 const NAMESPACES: [&str; 2] = ["default", "ops"];
 /// A declared port and two others, each with the pods' own.

@@ -30,10 +30,10 @@ use nix::{
 use tempfile::TempDir;
 use weft_atomic_file::{AtomicFile, Fsync};
 use weft_netmanager::{
-    datapath::FlowTable,
-    janitor::FlowSource,
+    datapath::{FlowSource, FlowTable},
+    key::PrivateKey,
     tunnel::{key_path, pid_path, socket_path},
-    wireguard::{generation::Generations, key::PrivateKey},
+    wireguard::generation::Generations,
 };
 use weft_rig::command::{Process, said};
 use wireguard_control::{Backend, Device};

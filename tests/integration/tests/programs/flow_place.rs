@@ -8,10 +8,7 @@ use ebpf_common::{
         FLOW_SYN_ACK, Flow, FlowKey, PLACE_BITS, PLACE_LIVE, direct_flow,
     },
 };
-use weft_netmanager::{
-    datapath::FlowTable,
-    janitor::{FlowSource, Page},
-};
+use weft_netmanager::datapath::{FlowSource, FlowTable, Page};
 use weft_tests::{
     pinned::DatapathFixture,
     program::{

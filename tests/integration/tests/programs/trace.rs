@@ -11,9 +11,12 @@ use ebpf_common::{
 };
 use netmanager_api::observe::{BackendRoute, Outcome, Trace, TraceRequest};
 use proptest::prelude::*;
-use weft_netmanager::observe::{
-    Names,
-    trace::{self, AddressInfo, Maps, TraceContext, Word},
+use weft_netmanager::{
+    datapath::{AddressInfo, Maps, Word},
+    observe::{
+        Names,
+        trace::{self, TraceContext},
+    },
 };
 use weft_tests::program::{
     REDIRECTED,

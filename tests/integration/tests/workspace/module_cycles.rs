@@ -1,30 +1,46 @@
-//! The top-level modules of the model, the state, the planner and the agent's crates import each other in no cycle.
+//! The top-level modules of each crate of the product import each other in no cycle.
 //!
 //! A module counts together with its submodules, and the crate's root counts as the module `lib`.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    fs,
+    fs, mem,
     path::Path,
 };
+
+use crate::dependencies::workspace;
 
 /// The modules that each module imports.
 type Graph = BTreeMap<String, BTreeSet<String>>;
 
 /// The source files below `dir` by their module paths, without comments and unit tests.
 fn sources(dir: &Path, module: &[String], found: &mut BTreeMap<Vec<String>, String>) {
+    let parent = match module {
+        [] => dir.join("lib.rs"),
+        _ => dir.with_extension("rs"),
+    };
+    let parent = fs::read_to_string(parent).unwrap_or_default();
     for entry in fs::read_dir(dir).expect("the directory exists") {
         let path = entry.expect("it can be listed").path();
         let stem = path.file_stem().unwrap_or_default().to_string_lossy();
         let module = [module, &[stem.to_string()]].concat();
-        if stem == "tests" || stem == "fixture" {
+        if stem == "tests"
+            || stem == "fixture"
+            || parent.contains(&format!("#[cfg(test)]\nmod {stem};"))
+        {
             continue;
         }
         if path.is_dir() {
             sources(&path, &module, found);
         } else if path.extension().is_some_and(|it| it == "rs") {
             let text = fs::read_to_string(&path).expect("sources are text");
-            let code = text.lines().take_while(|line| *line != "mod tests {");
+            let (mut previous, mut is_test) = ("", false);
+            let code = text.lines().filter(|&line| {
+                let is_marked = mem::replace(&mut previous, line) == "#[cfg(test)]";
+                is_test |= is_marked && line.contains("mod ") && line.ends_with('{');
+                is_test &= line != "}";
+                !is_test
+            });
             let code = code.map(|line| line.split("//").next().unwrap_or_default());
             found.insert(module, code.collect::<Vec<_>>().join("\n"));
         }
@@ -103,26 +119,34 @@ fn cycles(mut graph: Graph) -> Graph {
     }
 }
 
+fn crate_in(dir: &Path) -> BTreeMap<Vec<String>, String> {
+    let mut found = BTreeMap::new();
+    sources(&dir.join("src"), &[], &mut found);
+    // It is the root unless there is a library. Beside one, it is a crate of its own.
+    if let Some(main) = found.remove(&vec!["main".to_owned()]) {
+        found.entry(vec!["lib".to_owned()]).or_insert(main);
+    }
+    found
+}
+
 pub(crate) fn krate(folder: &str) -> BTreeMap<Vec<String>, String> {
     let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../control");
-    let mut found = BTreeMap::new();
-    sources(&dir.join(folder).join("src"), &[], &mut found);
-    found
+    crate_in(&dir.join(folder))
 }
 
 #[test]
 fn top_level_modules_import_each_other_in_no_cycle() {
-    for folder in [
-        "core/model",
-        "core/state",
-        "core/planner",
-        "agent",
-        "agent/driver",
-        "agent/host",
-        "agent/kubernetes",
-    ] {
-        assert_eq!(cycles(graph(&krate(folder))), Graph::new(), "{folder}");
-    }
+    let (metadata, _) = workspace();
+    let root = &metadata.workspace_root;
+    let packages = metadata.workspace_packages().into_iter();
+    let dirs = packages.map(|it| it.manifest_path.with_file_name(""));
+    let product =
+        dirs.filter(|it| !it.starts_with(root.join("tests")) && *it != root.join("xtask"));
+    let found: BTreeMap<_, _> = product
+        .map(|dir| (dir.clone(), cycles(graph(&crate_in(dir.as_std_path())))))
+        .filter(|(_, cycles)| !cycles.is_empty())
+        .collect();
+    assert!(found.is_empty(), "{found:#?}");
 }
 
 #[test]

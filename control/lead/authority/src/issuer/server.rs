@@ -6,7 +6,7 @@ use rcgen::{CertificateParams, ExtendedKeyUsagePurpose, KeyPair, KeyUsagePurpose
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject};
 
 use super::{CERTIFICATE, IssueError, Issuer};
-use crate::{Validity, named};
+use crate::ca::{Validity, named};
 
 /// Below the 398 days that browsers accept.
 const DAYS: i64 = 365;

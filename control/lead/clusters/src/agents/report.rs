@@ -16,8 +16,8 @@ use tonic::{Code, Status};
 use weft_lead_access::limits::Limits;
 use weft_lead_leader::Lead;
 
-use super::{commit, lost_history::Witness};
-use crate::confinement;
+use super::commit;
+use crate::{confinement, lost_history::Witness};
 
 /// A report that says the same is looked at again after this, and logged if something [waits](control_state::query::reports::awaits_report).
 const REFRESH: Duration = Duration::from_secs(8);

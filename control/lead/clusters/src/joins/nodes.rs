@@ -15,7 +15,7 @@ use tonic::{Request, Response, Status};
 use weft_identity::{CertificateInfo, Role};
 
 use super::{Renewals, commit, parse_name, reissue, shown_ends_ms, shown_in, takeover};
-use crate::agents::unavailable;
+use crate::grpc::unavailable;
 
 #[derive(Clone, Debug)]
 pub(crate) struct MembershipService(pub(crate) Renewals);

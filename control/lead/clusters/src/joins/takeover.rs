@@ -22,7 +22,7 @@ use weft_lead_leader::{
 };
 
 use super::{agent, commit, issue, parse_name, refused};
-use crate::agents::{new_session, unavailable};
+use crate::{agents::new_session, grpc::unavailable};
 
 /// The part of a lease for which the leader must have missed an agent that its host's siblings miss too. An agent renews
 /// three times per lease.

@@ -16,7 +16,7 @@ const MAX_FILES: usize = 1_000;
 
 /// Counts an upload against its namespace while it arrives.
 #[derive(Debug)]
-pub(super) struct Reservation<'a> {
+pub(crate) struct Reservation<'a> {
     uploads: &'a Uploads,
     entry: (Name, u64),
 }
@@ -36,7 +36,7 @@ impl Uploads {
     }
 
     /// Returns `None` for an upload that is stored already.
-    pub(super) fn reserve(&self, offer: &UploadOffer) -> io::Result<Option<Reservation<'_>>> {
+    pub(crate) fn reserve(&self, offer: &UploadOffer) -> io::Result<Option<Reservation<'_>>> {
         let (namespace, mut arriving) = (&offer.namespace, self.arriving());
         let own = Vec::from_iter(
             self.stored()

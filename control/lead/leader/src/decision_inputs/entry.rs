@@ -8,7 +8,7 @@ use serde_json::{Map, Value};
 use weft_identity::fingerprint;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct HashedGrounds {
+pub(crate) struct HashedGrounds {
     /// SHA-256 of their JSON with sorted names and without spaces, in hexadecimal digits.
     pub(crate) hash: String,
     pub(crate) value: Value,
@@ -34,7 +34,7 @@ pub struct Entry {
 }
 
 impl Entry {
-    pub(super) fn whole(known: &HashedGrounds) -> Self {
+    pub(crate) fn whole(known: &HashedGrounds) -> Self {
         Self {
             hash: known.hash.clone(),
             since: None,

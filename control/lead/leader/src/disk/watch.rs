@@ -7,7 +7,7 @@ use netmanager_api::beat;
 use tokio::{sync::oneshot, time::Instant};
 
 use super::{Verdict, verdict};
-use crate::Lead;
+use crate::lead::Lead;
 
 /// Polling interval. The reserve exceeds what a fast disk writes in this time.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -15,14 +15,6 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const RETRY_DELAY: Duration = Duration::from_secs(10);
 /// Log interval while waiting for space.
 const SAY: Duration = Duration::from_secs(60);
-
-#[derive(Clone, Debug, Default)]
-pub(crate) struct DiskState {
-    /// Its own; `None` while nobody knows.
-    pub(crate) own: Option<DiskReserve>,
-    /// The reason that this leader refuses changes.
-    pub(crate) closed: Option<String>,
-}
 
 async fn space(storage: &Arc<dyn Storage>) -> Option<Space> {
     let (say, said) = oneshot::channel();

@@ -1,12 +1,16 @@
+use std::sync::Mutex;
+
+use axum::http::StatusCode;
 use control_planner::ledger::{Account, Amounts};
+use control_raft::{Log, ProposeError};
 use control_state::{
-    command::Command,
-    outcome::{Applied, Refusal},
+    command::{Batch, Command},
+    outcome::{Applied, Outcome, Refusal},
 };
 use weft_testkit::metrics::{Families, check_page, parse};
 
 use super::*;
-use crate::fixture::base;
+use crate::{counters::CountedLog, fixture::base};
 
 fn known() -> Gauges {
     let account = Account {

@@ -7,7 +7,7 @@ use control_planner::ledger::{Account, Amounts};
 use netmanager_api::metrics::{Family, Text};
 
 use super::families;
-use crate::Live;
+use crate::usage_state::Live;
 
 #[derive(Debug, Default)]
 pub(super) struct UsageMetrics {

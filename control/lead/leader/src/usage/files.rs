@@ -15,8 +15,7 @@ use tokio::{
 };
 use weft_atomic_file::{AtomicFile, Fsync};
 
-use super::{lock, records::Records};
-use crate::Lead;
+use crate::{lead::Lead, records::Records, usage_state::lock};
 
 const FOLDER: &str = "usage";
 const LEARNT: &str = "learnt";
@@ -178,7 +177,7 @@ fn write_changes(folder: &Path, old: &Records, new: &Records) -> io::Result<()> 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::usage::records::tests::records;
+    use crate::records::tests::records;
 
     #[test]
     fn the_files_follow_the_records_and_a_damaged_one_costs_only_its_hour() {

@@ -14,13 +14,12 @@ use control_raft::pieces;
 use control_state::{command::Command, fleets::FleetStep};
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
-use super::{
-    Batch, Live, lock,
-    records::{self, Learnt, Records},
-};
+use super::collect;
 use crate::{
-    Lead,
     ask::{Answer, Ask},
+    lead::Lead,
+    records::{Learnt, Records},
+    usage_state::{Batch, Live, lock},
 };
 
 /// The interval while no cluster reports usage, when only the ledger has work.
@@ -90,7 +89,7 @@ impl Monitor {
 
 /// Runs for one leadership.
 pub(super) async fn run(lead: &Lead) {
-    records::collect(lead).await;
+    collect(lead).await;
     let resume = || Monitor::resume(&lock(&lead.usage.records), lead.clock.now_ms());
     let (mut monitor, started) = (resume(), Instant::now());
     let mut tick = interval(INTERVAL);

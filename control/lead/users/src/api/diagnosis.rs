@@ -119,7 +119,7 @@ fn listed(mut report: Report, folding: &Folding) -> Diagnosis {
 }
 
 async fn own_reply(lead: &Lead) -> Reply {
-    let status = show::status(lead).await;
+    let status = super::status::of(lead).await;
     let sent_ms = lead.time_of_day.now_ms();
     let seats = lead.seats().await;
     Reply {

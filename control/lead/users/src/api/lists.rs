@@ -135,7 +135,7 @@ pub(super) async fn nodes(State(lead): Shared, scope: Scope, query: Read) -> Ans
 /// The status of this lead and its Raft group; never waits for a leader.
 #[utoipa::path(get, path = "/v1/status", responses((status = 200, body = Status)))]
 pub(super) async fn status(State(lead): Shared, scope: Scope) -> Json<Status> {
-    let mut status = show::status(&lead).await;
+    let mut status = super::status::of(&lead).await;
     if scope.is_admin() {
         let now_ms = lead.log_now_ms();
         status.lost_history =

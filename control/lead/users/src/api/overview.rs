@@ -18,10 +18,10 @@ use super::{
     measured::from_leader,
     page::{Page, optional_name},
     params,
-    paths::are_between_nats,
     scope::Scope,
     show,
 };
+use crate::show::paths::are_between_nats;
 
 const DEFAULT_PER_TIER: u32 = 6;
 const MAX_PER_TIER: u32 = 100;

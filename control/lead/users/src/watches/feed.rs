@@ -14,7 +14,7 @@ use control_state::{base::KnowledgeBase, marks::ObjectKey};
 use serde::Serialize;
 
 use super::revision;
-use crate::api::show;
+use crate::show;
 
 #[derive(Debug)]
 pub(crate) struct KeyedItem {

@@ -18,7 +18,7 @@ use proptest::prelude::*;
 use serde_json::Value;
 
 use super::*;
-use crate::api::show;
+use crate::show;
 
 const KINDS: [Kind; 6] = [
     Kind::Applications,

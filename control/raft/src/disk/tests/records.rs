@@ -6,8 +6,11 @@ use weft_rig::random::Random;
 
 use super::*;
 use crate::{
-    Entry, LogId, Member, Membership, SnapshotMeta, StoredMembership, Vote, disk::audit::audit,
-    snapshot::packed::PackedSnapshot, tests::log_id,
+    Member,
+    audit::audit,
+    snapshot::packed::PackedSnapshot,
+    tests::log_id,
+    type_config::{Entry, LogId, Membership, SnapshotMeta, StoredMembership, Vote},
 };
 
 const LAYOUT: TableDefinition<'_, &str, u32> = TableDefinition::new("meta");

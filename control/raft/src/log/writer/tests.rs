@@ -19,11 +19,12 @@ use tokio::sync::Semaphore;
 
 use super::*;
 use crate::{
-    Entry, Vote,
+    disk::storage::Storage,
     log::{LogOwner, LogStore, compact::LogSize},
     machine::Machine,
     tests::log_id,
-    world::{Boxed, DataDir, Storage},
+    type_config::{Boxed, Entry, Vote},
+    world::DataDir,
 };
 
 #[derive(Debug)]

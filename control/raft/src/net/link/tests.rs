@@ -16,9 +16,12 @@ use tokio::time::timeout;
 
 use super::*;
 use crate::{
-    DialError, Entry, Pace, SharedBatch, Timers, decode,
+    DialError, Pace, Timers,
+    batch::SharedBatch,
+    decode,
     tests::log_id,
-    world::{Boxed, Wire},
+    type_config::{Boxed, Entry},
+    world::Wire,
 };
 
 const LIMIT: Duration = Duration::from_millis(250);

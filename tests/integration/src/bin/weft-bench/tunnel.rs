@@ -19,8 +19,9 @@ use std::{
 
 use anyhow::{Context, Result};
 use weft_netmanager::{
+    key::PublicKey,
     tunnel::mtu_over,
-    wireguard::{Config, Device, Kind, Tunnels, WireGuard, key::PublicKey, peers::WantedPeer},
+    wireguard::{Config, Device, Kind, Tunnels, WireGuard, peers::WantedPeer},
 };
 use weft_tests::{Netns, topology, wait_for};
 use wireguard_control::{DeviceUpdate, PeerConfigBuilder};

@@ -16,10 +16,10 @@ use netmanager_api::stream::InstanceRef;
 use tempfile::TempDir;
 use tokio::runtime::Runtime;
 use weft_netmanager::{
+    key::PublicKey,
     tunnel::{pid_path, socket_path},
     wireguard::{
         Config, Device, Kind, Report, Tunnels, TunnelsError, WireGuard,
-        key::PublicKey,
         peers::{PeerOp, WantedPeer},
     },
 };

@@ -6,11 +6,16 @@ use bytes::Bytes;
 use http::{Request, StatusCode};
 use serde::{Serialize, de::DeserializeOwned};
 
-use super::{
-    LEASE, TO,
-    link::{APPEND, SNAPSHOT, VOTE},
+use crate::{
+    codec::{decode, encode},
+    election::{Election, PRE_VOTE},
+    handover::STAND,
+    net::{
+        LEASE, TO,
+        link::{APPEND, SNAPSHOT, VOTE},
+    },
+    snapshot::transfer::SnapshotReceiver,
 };
-use crate::{Election, PRE_VOTE, STAND, decode, encode, snapshot::transfer::SnapshotReceiver};
 
 type HttpError = (StatusCode, String);
 

@@ -21,10 +21,11 @@ use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 
 use crate::{
-    Group, LogId, Member, Pace, Raft,
-    lease::{timers::Timeouts, voter::Voter},
+    group::Group,
+    lease::{pace::Pace, timers::Timeouts, voter::Voter},
     log::LogStore,
     net::{Network, addressed},
+    type_config::{LogId, Member, Raft},
 };
 
 /// Asks whether the receiver would vote for the sender.

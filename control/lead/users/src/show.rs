@@ -1,5 +1,8 @@
 //! Converts the Knowledge Base to the control API's types.
 
+pub(crate) mod paths;
+mod publish;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     fmt::Display,
@@ -7,8 +10,8 @@ use std::{
 
 use control_api::{
     http::{
-        Application, Binding, Cause, Cluster, ClusterFigure, Member, Mesh, Migration, Node, Port,
-        Service, Status, UnguardedSecrets, Vip,
+        Application, Binding, Cause, Cluster, ClusterFigure, Migration, Node, Port, Service,
+        UnguardedSecrets, Vip,
     },
     watch::{Item, Kind},
 };
@@ -24,8 +27,7 @@ use control_model::{
     report::Phase,
     table::BindingState,
 };
-use control_planner::{health::Readiness, plan::Failover};
-use control_raft::GroupStatus;
+use control_planner::health::Readiness;
 use control_state::{
     applications::{self, AppState},
     base::KnowledgeBase,
@@ -40,12 +42,9 @@ use control_state::{
     template::Template,
 };
 use serde::Serialize;
-use weft_lead_leader::{Lead, leases::failover};
-
-use super::paths;
 
 /// A plain variant's name as JSON writes it.
-pub(super) fn word<T: Serialize>(value: T) -> String {
+pub(crate) fn word<T: Serialize>(value: T) -> String {
     match serde_json::to_value(value) {
         Ok(serde_json::Value::String(word)) => word,
         Ok(other) => other.to_string(),
@@ -54,7 +53,7 @@ pub(super) fn word<T: Serialize>(value: T) -> String {
 }
 
 /// A plain variant by its name and its phrase.
-pub(super) fn cause<T: Display + Serialize>(value: T) -> Cause {
+pub(crate) fn cause<T: Display + Serialize>(value: T) -> Cause {
     Cause {
         text: value.to_string(),
         code: word(value),
@@ -62,7 +61,7 @@ pub(super) fn cause<T: Display + Serialize>(value: T) -> Cause {
 }
 
 /// `None` for the empty text, which stands for an unknown value.
-pub(super) fn known(text: &str) -> Option<String> {
+pub(crate) fn known(text: &str) -> Option<String> {
     (!text.is_empty()).then(|| text.to_owned())
 }
 
@@ -133,14 +132,14 @@ pub(crate) fn item(base: &KnowledgeBase, thing: &ObjectKey) -> Option<Item> {
     })
 }
 
-pub(super) fn applications(base: &KnowledgeBase) -> Vec<Application> {
+pub(crate) fn applications(base: &KnowledgeBase) -> Vec<Application> {
     let applications = base.applications().iter();
     applications
         .map(|(name, state)| application(base, name, state))
         .collect()
 }
 
-pub(super) fn application(base: &KnowledgeBase, name: &AppName, app: &AppState) -> Application {
+pub(crate) fn application(base: &KnowledgeBase, name: &AppName, app: &AppState) -> Application {
     let services = app.spec.services.keys();
     let services: Vec<ServiceName> = services.map(|it| app.spec.name.service(it)).collect();
     let counts = Readiness::sum(services.iter().map(|it| Readiness::of(base, it)));
@@ -261,12 +260,12 @@ fn updates(base: &KnowledgeBase, name: &ServiceName) -> Vec<String> {
     (0..replicas).filter_map(update).collect()
 }
 
-pub(super) fn services(base: &KnowledgeBase) -> Vec<Service> {
+pub(crate) fn services(base: &KnowledgeBase) -> Vec<Service> {
     let services = base.applications().services().iter();
     services.map(|(name, it)| service(base, name, it)).collect()
 }
 
-pub(super) fn service(
+pub(crate) fn service(
     base: &KnowledgeBase,
     name: &ServiceName,
     service: &applications::Service,
@@ -324,11 +323,11 @@ pub(super) fn service(
                 addr4: vip.addr4,
             })
             .collect(),
-        published: super::publish::ports(base, name),
+        published: publish::ports(base, name),
     }
 }
 
-pub(super) fn bindings(base: &KnowledgeBase) -> Vec<Binding> {
+pub(crate) fn bindings(base: &KnowledgeBase) -> Vec<Binding> {
     base.bindings()
         .iter()
         .flat_map(|(slot, lives)| lives.iter().map(move |(epoch, life)| (slot, epoch, life)))
@@ -367,7 +366,7 @@ fn orphan(base: &KnowledgeBase, slot: &Slot, orphan: &recovery::Orphan) -> Bindi
 }
 
 /// All bindings of a service's slots, of every epoch.
-pub(super) fn instances(base: &KnowledgeBase, service: &ServiceName) -> Vec<Binding> {
+pub(crate) fn instances(base: &KnowledgeBase, service: &ServiceName) -> Vec<Binding> {
     let slots = base.bindings().range(service.slots());
     slots
         .flat_map(|(slot, lives)| lives.iter().map(move |(epoch, life)| (slot, epoch, life)))
@@ -375,7 +374,7 @@ pub(super) fn instances(base: &KnowledgeBase, service: &ServiceName) -> Vec<Bind
         .collect()
 }
 
-pub(super) fn binding(
+pub(crate) fn binding(
     base: &KnowledgeBase,
     slot: &Slot,
     epoch: u64,
@@ -423,7 +422,7 @@ pub(super) fn binding(
 }
 
 /// The clusters, with the fields that time alone changes. A watch would not learn of such a change.
-pub(super) fn clusters(base: &KnowledgeBase, measured: &Measurements, now_ms: u64) -> Vec<Cluster> {
+pub(crate) fn clusters(base: &KnowledgeBase, measured: &Measurements, now_ms: u64) -> Vec<Cluster> {
     let secret_users = base.applications().secret_users();
     let mut orphans = BTreeMap::<_, Vec<_>>::new();
     for (slot, it) in base.recovery().orphans() {
@@ -583,11 +582,11 @@ fn cluster(base: &KnowledgeBase, name: &Name, cluster: &clusters::Cluster) -> Cl
     }
 }
 
-pub(super) fn is_ready(node: &clusters::Node) -> bool {
+pub(crate) fn is_ready(node: &clusters::Node) -> bool {
     node.report.ready && node.absent_since_ms.is_none()
 }
 
-pub(super) fn nodes(base: &KnowledgeBase) -> Vec<Node> {
+pub(crate) fn nodes(base: &KnowledgeBase) -> Vec<Node> {
     base.clusters()
         .iter()
         .flat_map(|(cluster, it)| {
@@ -598,7 +597,7 @@ pub(super) fn nodes(base: &KnowledgeBase) -> Vec<Node> {
         .collect()
 }
 
-pub(super) fn node(
+pub(crate) fn node(
     base: &KnowledgeBase,
     cluster: &Name,
     name: &str,
@@ -645,12 +644,12 @@ pub(super) fn node(
     }
 }
 
-pub(super) fn migrations(base: &KnowledgeBase) -> Vec<Migration> {
+pub(crate) fn migrations(base: &KnowledgeBase) -> Vec<Migration> {
     let migrations = base.bindings().migrations().iter();
     migrations.map(|(slot, it)| migration(slot, it)).collect()
 }
 
-pub(super) fn migration(slot: &Slot, migration: &migration::Migration) -> Migration {
+pub(crate) fn migration(slot: &Slot, migration: &migration::Migration) -> Migration {
     Migration {
         slot: slot.to_string(),
         from: migration.from.to_string(),
@@ -673,54 +672,6 @@ pub(super) fn migration(slot: &Slot, migration: &migration::Migration) -> Migrat
         progress: known(&migration.progress),
         failure: Some(migration.failure.clone()).filter(|it| !it.is_empty()),
     }
-}
-
-pub(super) async fn status(lead: &Lead) -> Status {
-    let stale = lead.catch_up_now().await.is_err();
-    let age_ms = match stale {
-        true => super::Freshness::stale(lead).await.age_ms,
-        false => Some(0),
-    };
-    let leader = lead.leader().map(|(_, member)| member.name);
-    let members = lead.members();
-    let known = |standing: GroupStatus<'_>| (standing.term(), standing.written());
-    let (term, log_index) = lead.group.see(known);
-    let applied_index = lead.replica.applied();
-    lead.replica.read(|base| {
-        let lease_ms = base.meta().lease_ms();
-        Status {
-            lead: lead.name.clone(),
-            leader,
-            term,
-            members: members
-                .into_iter()
-                .map(|member| Member {
-                    name: member.name,
-                    address: member.address,
-                })
-                .collect(),
-            log_index,
-            applied_index,
-            mesh: base.meta().mesh().map(|mesh| Mesh {
-                name: mesh.name.clone(),
-                prefix6: mesh.prefix6.to_string(),
-                prefix4: mesh.prefix4.map(|prefix| prefix.to_string()),
-                incarnation: mesh.incarnation,
-                lease_ms,
-            }),
-            log_time_ms: base.meta().log_time_ms(),
-            failover: match failover(base, lease_ms) {
-                Failover::Run => "run".to_owned(),
-                Failover::Paused { .. } => "paused".to_owned(),
-            },
-            stale,
-            age_ms,
-            version: env!("CARGO_PKG_VERSION").to_owned(),
-            level: base.meta().level(),
-            paths: Some(paths::summary(base)),
-            lost_history: super::lost_history::summary(base),
-        }
-    })
 }
 
 #[cfg(test)]

@@ -19,11 +19,12 @@ use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::{
-    Member, Pace,
+    election::Election,
     group::Group,
-    lease::election::Election,
+    lease::pace::Pace,
     members::Roster,
     net::{Network, addressed},
+    type_config::Member,
 };
 
 /// Path of the request that tells the successor to stand for election.

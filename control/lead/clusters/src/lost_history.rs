@@ -15,7 +15,7 @@ use control_state::{
 use tonic::{Code, Status};
 use weft_lead_leader::Lead;
 
-use super::{HELLO, commit, unavailable};
+use crate::grpc::{HELLO, commit, unavailable};
 
 /// The log's index and time when this lead started.
 #[derive(Clone, Copy, Debug)]
@@ -34,7 +34,7 @@ impl LeadStart {
 
     /// True if the point may be in a part of the log that was lost and written anew, which leaves no evidence. The agent
     /// would then never get the orders of that part. A report since the start rules that out.
-    pub(super) fn may_have_lost(self, lead: &Lead, cluster: &Name, point: &ResumePoint) -> bool {
+    pub(crate) fn may_have_lost(self, lead: &Lead, cluster: &Name, point: &ResumePoint) -> bool {
         let reported_ms = lead
             .replica
             .read(|base| Some(base.clusters().get(cluster)?.reported_ms));
@@ -74,7 +74,7 @@ impl Streams {
 /// The evidence of one stream. It is kept until the incarnation changes: the leads' index may pass the cluster's, but the
 /// agent has then dropped orders.
 #[derive(Debug)]
-pub(super) struct Witness {
+pub(crate) struct Witness {
     evidence: Option<Evidence>,
     streams: Arc<Streams>,
     number: u64,
@@ -87,7 +87,7 @@ impl Drop for Witness {
 }
 
 impl Witness {
-    pub(super) fn new(streams: &Arc<Streams>, cluster: &Name, since_ms: u64) -> Self {
+    pub(crate) fn new(streams: &Arc<Streams>, cluster: &Name, since_ms: u64) -> Self {
         let mut all = streams.lock();
         let number = all.last_key_value().map_or(0, |it| it.0 + 1);
         all.insert(
@@ -113,7 +113,7 @@ impl Witness {
     }
 
     /// True if earlier evidence can be acted on now.
-    pub(super) fn is_due(&self, lead: &Lead, cluster: &Name) -> bool {
+    pub(crate) fn is_due(&self, lead: &Lead, cluster: &Name) -> bool {
         self.evidence
             .as_ref()
             .is_some_and(|it| self.obstacle(lead, cluster, it).is_none())
@@ -121,7 +121,7 @@ impl Witness {
 
     /// Acts on the evidence that `find` returns for an up-to-date state. Afterwards the local replica is no older than
     /// what `find` looks at, unless the leads have lost that.
-    pub(super) async fn examine(
+    pub(crate) async fn examine(
         &mut self,
         lead: &Lead,
         cluster: &Name,

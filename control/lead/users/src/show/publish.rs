@@ -7,7 +7,7 @@ use control_state::{
     publish::{PortState, port_states},
 };
 
-use super::show::word;
+use super::word;
 
 pub(super) fn ports(base: &KnowledgeBase, service: &ServiceName) -> Vec<PublishedPort> {
     let shown = |state: PortState<'_>| PublishedPort {

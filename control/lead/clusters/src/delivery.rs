@@ -28,8 +28,11 @@ use tokio::{
     time::{Instant, sleep, timeout},
 };
 
-use super::{Key, Uploads};
-use crate::{Clusters, calls::relay};
+use crate::{
+    call_service::relay,
+    state::Clusters,
+    uploads::{Key, Uploads, refusal},
+};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// The pause before an instance gets the same offer again, unless its status changes.
@@ -114,7 +117,7 @@ impl Clusters {
             Ok(_reservation) => self.receive_upload(offer, body, to).await,
             Err(error) => {
                 let _ = to.send(Frame::Taken).await;
-                let _ = to.send(super::refusal(&error)).await;
+                let _ = to.send(refusal(&error)).await;
             }
         }
     }

@@ -57,7 +57,7 @@ fn is_left_to_relay(report: &NodeReport, peer: u32, addresses: &[IpAddr]) -> boo
 }
 
 /// True if all the indirect paths from one cluster to another are between NATs, and there is one.
-pub(super) fn are_between_nats(base: &KnowledgeBase, from: &Name, to: &Name) -> bool {
+pub(crate) fn are_between_nats(base: &KnowledgeBase, from: &Name, to: &Name) -> bool {
     let nodes = base
         .clusters()
         .get(from)
@@ -113,7 +113,7 @@ pub(super) fn of_node(base: &KnowledgeBase, cluster: &Name, node: &Node) -> Vec<
     paths
 }
 
-pub(super) fn summary(base: &KnowledgeBase) -> PathSummary {
+pub(crate) fn summary(base: &KnowledgeBase) -> PathSummary {
     let census = PathCensus::of(base);
     let groups = census.indirect.iter();
     let broken = groups.filter(|(_, _, (counts, _))| counts.unreachable > 0);

@@ -6,19 +6,13 @@ use std::{
     time::{Duration, Instant},
 };
 
-use control_api::{
-    http::{List, Service},
-    publish::PublishedPort,
-};
+use control_api::http::{List, Service};
 
 use crate::{
     client::{ApiRequest, RESPONSE_TIMEOUT},
     terminal,
     user::Common,
 };
-
-/// Addresses that a table shows of one port in one cluster; `-o json` has all.
-const SHOWN_ADDRESSES: usize = 4;
 
 /// In a lab, prints the URLs on the host of these applications' published ports.
 pub(crate) fn show_lab_urls(common: &Common, applications: &[String]) -> anyhow::Result<()> {
@@ -59,25 +53,4 @@ pub(crate) fn show_lab_urls(common: &Common, applications: &[String]) -> anyhow:
         }
     }
     Ok(())
-}
-
-/// The lines of a port in the table of services, in Docker's notation.
-pub(crate) fn address_lines(port: &PublishedPort) -> Vec<String> {
-    let target = format!("->{}/{} ({})", port.vip_port, port.protocol, port.cluster);
-    let shown = port.addresses.iter().take(SHOWN_ADDRESSES);
-    let mut lines: Vec<_> = shown.map(|address| format!("{address}{target}")).collect();
-    match port.addresses.len() {
-        0 => lines.push(format!("<not open>:{}{target}", port.port)),
-        1..=SHOWN_ADDRESSES => {}
-        count => lines.push(format!("and {} more", count - SHOWN_ADDRESSES)),
-    }
-    lines
-}
-
-/// The notes below that table.
-pub(crate) fn error_lines(service: &str, port: &PublishedPort) -> Vec<String> {
-    let (number, protocol, cluster) = (port.port, &port.protocol, &port.cluster);
-    let line =
-        |error| format!("{service}: port {number}/{protocol} is not open in {cluster}: {error}");
-    port.errors.iter().map(line).collect()
 }

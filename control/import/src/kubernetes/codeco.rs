@@ -6,14 +6,8 @@ use control_model::{
     name::{AppName, Name},
 };
 
-use crate::{
-    Options,
-    draft::Draft,
-    field::Field,
-    kubernetes::{Manifests, Object, Objects, Workload},
-    names::label,
-    number,
-};
+use super::{Manifests, Object, Objects, Workload};
+use crate::{draft::Draft, field::Field, input::Options, names::label, number};
 
 pub(crate) const KIND: &str = "CodecoApp";
 const PRIORITIES: [(&str, i32); 4] = [

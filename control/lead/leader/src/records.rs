@@ -1,9 +1,9 @@
-//! The findings that outlive a leader, and their copying between leads.
+//! The findings that outlive a leader, and the parts of them that another lead lacks.
 //!
 //! Followers fetch them from the leader, and a new leader from everybody. A lead takes only what is newer or covers more
 //! than its own, so a leader that starts empty erases no history.
 
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
 use control_model::placement::Measurements;
 use control_planner::{
@@ -13,23 +13,10 @@ use control_planner::{
     ledger::{Coverage, Hours, Ledger, Origins},
     measured::{CallSeries, Regressions},
 };
-use control_raft::Member;
-use futures::future::join_all;
-use netmanager_api::beat;
 use serde::{Deserialize, Serialize};
 
-use super::{TIMEOUT, UsageState, lock};
-use crate::Lead;
-
-pub(crate) const FETCH: &str = "/raft/v1/usage/records";
-/// Shorter than the lag of [`Lead::planning_measurements`].
-const POLL_INTERVAL: Duration = Duration::from_secs(3);
-/// Polls per copy of the ledger, which changes all the time.
-const POLLS_PER_LEDGER: u64 = 10;
 /// The accounts in one answer: about 2 MB.
 const PAGE_ACCOUNTS: usize = 15_000;
-/// Timeout of a follower's request, which nobody waits for.
-const FOLLOW_TIMEOUT: Duration = Duration::from_secs(20);
 /// A fleet's tallies take about 400 bytes per site and service, so they are renewed only this often between waves.
 const BASELINES_INTERVAL_MS: u64 = 300_000;
 /// Older baselines are no standard for present calls. They remain after a leader that keeps none.
@@ -38,18 +25,18 @@ const BASELINES_LIFETIME_MS: u64 = 3 * BASELINES_INTERVAL_MS;
 /// The state that is replaced as a whole.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub(super) struct Learnt {
+pub(crate) struct Learnt {
     /// Unix time of the last change, and above that of the state that it came from.
-    pub(super) changed_ms: u64,
-    pub(super) measurements: Arc<Measurements>,
-    pub(super) patterns: Patterns,
-    pub(super) origins: Origins,
+    pub(crate) changed_ms: u64,
+    pub(crate) measurements: Arc<Measurements>,
+    pub(crate) patterns: Patterns,
+    pub(crate) origins: Origins,
 }
 
 /// The calls before moves and waves, by which the next leader goes on judging them.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub(super) struct Baselines {
+pub(crate) struct Baselines {
     /// Ordered like [`Learnt::changed_ms`].
     version: u64,
     /// Unix time.
@@ -59,7 +46,7 @@ pub(super) struct Baselines {
 }
 
 impl Baselines {
-    pub(super) fn resume(&self, now_ms: u64) -> (Regressions, Waves) {
+    pub(crate) fn resume(&self, now_ms: u64) -> (Regressions, Waves) {
         match now_ms.abs_diff(self.taken_ms) < BASELINES_LIFETIME_MS {
             true => (self.moves.clone(), self.waves.clone()),
             false => Default::default(),
@@ -67,7 +54,7 @@ impl Baselines {
     }
 
     /// New ones, if these are due or a trial of moves or a wave has begun or ended.
-    pub(super) fn next(&self, moves: &Regressions, waves: &Waves, now_ms: u64) -> Option<Self> {
+    pub(crate) fn next(&self, moves: &Regressions, waves: &Waves, now_ms: u64) -> Option<Self> {
         let moves = moves.on_trial();
         let is_current = now_ms.abs_diff(self.taken_ms) < BASELINES_INTERVAL_MS
             && moves == self.moves
@@ -82,13 +69,13 @@ impl Baselines {
 }
 
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(super) struct Records {
-    pub(super) learnt: Arc<Learnt>,
-    pub(super) ledger: Ledger,
-    pub(super) events: Arc<EventLog>,
+pub(crate) struct Records {
+    pub(crate) learnt: Arc<Learnt>,
+    pub(crate) ledger: Ledger,
+    pub(crate) events: Arc<EventLog>,
     /// Not stored on disk, like the next.
-    pub(super) calls: CallSeries,
-    pub(super) baselines: Arc<Baselines>,
+    pub(crate) calls: CallSeries,
+    pub(crate) baselines: Arc<Baselines>,
 }
 
 /// A summary of the asking lead's records.
@@ -119,13 +106,13 @@ pub(crate) struct Missing {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Scope {
+pub(crate) enum Scope {
     Learnt,
     All,
 }
 
 impl Records {
-    fn have(&self, scope: Scope) -> Have {
+    pub(crate) fn have(&self, scope: Scope) -> Have {
         Have {
             changed_ms: self.learnt.changed_ms,
             coverage: (scope == Scope::All).then(|| self.ledger.coverage()),
@@ -134,7 +121,7 @@ impl Records {
         }
     }
 
-    fn missing(&self, have: &Have) -> Missing {
+    pub(crate) fn missing(&self, have: &Have) -> Missing {
         let hours = have
             .coverage
             .as_ref()
@@ -157,7 +144,7 @@ impl Records {
     }
 
     /// Returns whether another page may follow.
-    fn take(&mut self, missing: Missing) -> bool {
+    pub(crate) fn take(&mut self, missing: Missing) -> bool {
         if let Some(learnt) = missing
             .learnt
             .filter(|it| it.changed_ms > self.learnt.changed_ms)
@@ -185,61 +172,15 @@ impl Records {
     }
 }
 
-impl UsageState {
-    pub(crate) fn missing(&self, have: &Have) -> Missing {
-        lock(&self.records).missing(have)
-    }
-}
-
-/// Fetches what `peer` has to add, page by page.
-async fn fetch(lead: &Lead, peer: &Member, scope: Scope, limit: Duration) {
-    lock(&lead.usage.records).calls.expire(lead.clock.now_ms());
-    loop {
-        let have = lock(&lead.usage.records).have(scope);
-        let missing = match lead.network.post(peer, FETCH, &have, limit).await {
-            Ok(missing) => missing,
-            Err(error) => {
-                tracing::debug!(%error, peer = peer.name, "failed to fetch measurements and the cost ledger");
-                return;
-            }
-        };
-        if !lock(&lead.usage.records).take(missing) {
-            return;
-        }
-    }
-}
-
-/// Copies the leader's records for as long as it leads.
-pub(super) async fn follow(lead: &Lead, leader: &Member) {
-    for poll in 0_u64.. {
-        let scope = match poll % POLLS_PER_LEDGER {
-            0 => Scope::All,
-            _ => Scope::Learnt,
-        };
-        fetch(lead, leader, scope, FOLLOW_TIMEOUT).await;
-        beat::sleep(POLL_INTERVAL).await;
-    }
-}
-
-/// Takes the best records of all other leads that answer.
-pub(super) async fn collect(lead: &Lead) {
-    let members = lead.members_by_id();
-    let peers = members.iter().filter(|(id, _)| *id != lead.id);
-    let fetches: Vec<_> = peers
-        .map(|(_, peer)| fetch(lead, peer, Scope::All, TIMEOUT))
-        .collect();
-    join_all(fetches).await;
-}
-
 #[cfg(test)]
-pub(super) mod tests {
+pub(crate) mod tests {
     use control_planner::ledger::{HOUR_MS, Rates};
     use serde_json::{from_value, json};
 
     use super::*;
 
     /// Records with an entry in each of `hours`.
-    pub(in crate::usage) fn records(changed_ms: u64, hours: &[u64]) -> Records {
+    pub(crate) fn records(changed_ms: u64, hours: &[u64]) -> Records {
         let mut ledger = Ledger::default();
         for hour in hours {
             ledger.book(&Rates::default(), hour * HOUR_MS + 5);

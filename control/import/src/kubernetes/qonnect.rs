@@ -7,10 +7,10 @@ use std::cell::Cell;
 
 use control_model::goal::{Protocol, Tier, Weights};
 
+use super::{Manifests, Object, Objects, Workload};
 use crate::{
-    Options,
     field::Field,
-    kubernetes::{Manifests, Object, Objects, Workload},
+    input::Options,
     number,
     service::{Content, ServiceDraft},
     tree::NODE_BYTES,

@@ -17,7 +17,8 @@ use tokio::{
 };
 use tokio_util::codec::{Decoder, Encoder};
 
-use crate::{Relay, outbox::BATCH, router::ConnectionId};
+use super::Relay;
+use crate::{outbox::BATCH, router::ConnectionId};
 
 /// A node that has owed a frame for this long is absent for its peers, which may have another relay. Its line may be merely
 /// slow, so the connection stays until [`STALL_TIMEOUT`].

@@ -15,11 +15,12 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, de::IgnoredAny};
 
 use crate::{
-    LogId, Membership, Vote, decode,
+    codec::decode,
     disk::{Disk, DiskError, END, ODD, failure::Flaw},
     lease::voter::PROMISE,
     log::compact::LogSize,
     snapshot,
+    type_config::{LogId, Membership, Vote},
 };
 
 /// An entry without its commands.
