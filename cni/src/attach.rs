@@ -25,7 +25,7 @@ use crate::{
 pub(crate) async fn add(
     call: &Call,
     config: Config,
-    door: &NetManagerClient,
+    netmanager: &NetManagerClient,
 ) -> Result<Value, Error> {
     let mut ifname = config.interface(call)?;
     let mac = config.mac(call)?;
@@ -56,16 +56,18 @@ pub(crate) async fn add(
         mac: mac.map(|mac| mac.to_string()),
     };
 
-    if pending::waits(&door.socket, &key) {
-        door.request(&Request::Release { key: key.clone() }).await?;
-        pending::forget(&door.socket, &key)?;
+    if pending::waits(&netmanager.socket, &key) {
+        netmanager
+            .request(&Request::Release { key: key.clone() })
+            .await?;
+        pending::forget(&netmanager.socket, &key)?;
     }
-    let reserved = match door.reserve(reserve).await {
+    let reserved = match netmanager.reserve(reserve).await {
         Ok(reserved) => reserved,
-        Err(error) => return Err(undo(error, Step::Reserve, &key, &netns, door).await),
+        Err(error) => return Err(undo(error, Step::Reserve, &key, &netns, netmanager).await),
     };
-    if let Err((error, step)) = make(&key, &netns, &reserved, egress, door).await {
-        return Err(undo(error, step, &key, &netns, door).await);
+    if let Err((error, step)) = make(&key, &netns, &reserved, egress, netmanager).await {
+        return Err(undo(error, step, &key, &netns, netmanager).await);
     }
     // CRI-O reports every address of the cluster network's result as the pod's, and runs CHECK after ADD, in which
     // `bridge` and `ptp` look for each of them on eth0.
@@ -83,7 +85,7 @@ pub(crate) async fn add(
     };
     match result::success(&made, config.prev_result) {
         Ok(answer) => Ok(answer),
-        Err(error) => Err(undo(error, Step::Activate, &key, &netns, door).await),
+        Err(error) => Err(undo(error, Step::Activate, &key, &netns, netmanager).await),
     }
 }
 
@@ -101,7 +103,7 @@ async fn make(
     netns: &Netns,
     reserved: &Reserved,
     egress: Option<EgressRate>,
-    door: &NetManagerClient,
+    netmanager: &NetManagerClient,
 ) -> Result<(), (Error, Step)> {
     let at = |step| move |error| (error, step);
     let host = netlink().map_err(at(Step::Reserve))?;
@@ -122,7 +124,10 @@ async fn make(
         key: key.clone(),
         host_ifindex,
     };
-    door.request(&activate).await.map_err(at(Step::Activate))?;
+    netmanager
+        .request(&activate)
+        .await
+        .map_err(at(Step::Activate))?;
     pair::set_up(&host, host_ifindex)
         .await
         .map_err(at(Step::Activate))?;
@@ -137,7 +142,7 @@ async fn undo(
     step: Step,
     key: &AttachmentKey,
     netns: &Netns,
-    door: &NetManagerClient,
+    netmanager: &NetManagerClient,
 ) -> Error {
     let mut failures = Vec::new();
     if step >= Step::Pair {
@@ -146,7 +151,7 @@ async fn undo(
     if step >= Step::Wire {
         failures.extend(detach::clear_guards(netns).err());
     }
-    failures.extend(detach::release(key, door).await.err());
+    failures.extend(detach::release(key, netmanager).await.err());
     error.and_then_also(failures)
 }
 
@@ -189,7 +194,7 @@ fn free(netns: &Netns, call: &Call, ifname: &str) -> Result<(), Error> {
 pub(crate) async fn check(
     call: &Call,
     config: &Config,
-    door: &NetManagerClient,
+    netmanager: &NetManagerClient,
 ) -> Result<(), Error> {
     let Some(prev) = &config.prev_result else {
         return Err(Error::Config(
@@ -214,7 +219,7 @@ pub(crate) async fn check(
     let netns = open(path)?;
     let mut differences =
         netns.inside(async |pod: &Handle| wiring::differences(pod, &key, &expected).await)?;
-    match door.request(&Request::Check { key }).await {
+    match netmanager.request(&Request::Check { key }).await {
         Err(error) if error.code() == 11 => {}
         Err(Error::Refused(refused)) => differences.push(refused.message),
         answered => answered?,

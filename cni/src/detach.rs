@@ -19,7 +19,7 @@ use crate::{
 pub(crate) async fn del(
     call: &Call,
     config: &Config,
-    door: &NetManagerClient,
+    netmanager: &NetManagerClient,
 ) -> Result<(), Error> {
     let mut keys = vec![config.key(call, &call.ifname)];
     let others = config.ifnames().filter(|it| *it != call.ifname);
@@ -32,13 +32,13 @@ pub(crate) async fn del(
         failures.extend(clear_guards(&netns).err());
     }
     for key in &keys {
-        failures.extend(release(key, door).await.err());
+        failures.extend(release(key, netmanager).await.err());
     }
     Error::gather(failures)
 }
 
 /// GC: forgets every attachment of the network that the runtime does not name.
-pub(crate) async fn gc(config: &Config, door: &NetManagerClient) -> Result<(), Error> {
+pub(crate) async fn gc(config: &Config, netmanager: &NetManagerClient) -> Result<(), Error> {
     let Some(valid) = &config.valid else {
         return Err(Error::Config(
             "cni.dev/valid-attachments is missing: GC would release every pod's attachment; call the plugin through a runtime or cnitool"
@@ -58,12 +58,12 @@ pub(crate) async fn gc(config: &Config, door: &NetManagerClient) -> Result<(), E
                 })
         })
         .collect();
-    let mut failures = pending::replay(door).await;
+    let mut failures = pending::replay(netmanager).await;
     let gc = Request::Gc {
         network: config.name.clone(),
         keep,
     };
-    failures.extend(door.request(&gc).await.err());
+    failures.extend(netmanager.request(&gc).await.err());
     Error::gather(failures)
 }
 
@@ -82,10 +82,16 @@ pub(crate) fn clear_guards(netns: &Netns) -> Result<(), Error> {
 }
 
 /// Releases an attachment, or queues the release if the NetManager is unreachable.
-pub(crate) async fn release(key: &AttachmentKey, door: &NetManagerClient) -> Result<(), Error> {
-    match door.request(&Request::Release { key: key.clone() }).await {
-        Ok(()) => pending::forget(&door.socket, key),
-        Err(error) if error.code() == 11 => pending::queue(&door.socket, key),
+pub(crate) async fn release(
+    key: &AttachmentKey,
+    netmanager: &NetManagerClient,
+) -> Result<(), Error> {
+    match netmanager
+        .request(&Request::Release { key: key.clone() })
+        .await
+    {
+        Ok(()) => pending::forget(&netmanager.socket, key),
+        Err(error) if error.code() == 11 => pending::queue(&netmanager.socket, key),
         Err(error) => Err(error),
     }
 }

@@ -142,13 +142,17 @@ fn carry_out(env: &Env, stdin: &[u8]) -> Result<Option<Value>, Error> {
         return Ok((command == Command::Add).then_some(result));
     }
     netns::runtime()?.block_on(async {
-        let door = client(command.patience());
+        let netmanager = client(command.patience());
         match command {
-            Command::Add => attach::add(&call, config, &door).await.map(Some),
-            Command::Del => detach::del(&call, &config, &door).await.map(|()| None),
-            Command::Check => attach::check(&call, &config, &door).await.map(|()| None),
-            Command::Gc => detach::gc(&config, &door).await.map(|()| None),
-            Command::Status => status(&door).await.map(|()| None),
+            Command::Add => attach::add(&call, config, &netmanager).await.map(Some),
+            Command::Del => detach::del(&call, &config, &netmanager)
+                .await
+                .map(|()| None),
+            Command::Check => attach::check(&call, &config, &netmanager)
+                .await
+                .map(|()| None),
+            Command::Gc => detach::gc(&config, &netmanager).await.map(|()| None),
+            Command::Status => status(&netmanager).await.map(|()| None),
             Command::Version => unreachable!("answered above"),
         }
     })
@@ -164,8 +168,8 @@ fn is_disabled(env: &Env) -> bool {
 }
 
 /// STATUS: whether ADD would succeed now.
-async fn status(door: &NetManagerClient) -> Result<(), Error> {
-    match door.request(&Request::Status).await {
+async fn status(netmanager: &NetManagerClient) -> Result<(), Error> {
+    match netmanager.request(&Request::Status).await {
         Err(Error::Refused(refused)) if !matches!(refused.code, 50 | 51) => {
             Err(Error::NotAvailable(refused.message))
         }

@@ -37,22 +37,22 @@ pub(crate) fn waits(socket: &Path, key: &AttachmentKey) -> bool {
 }
 
 /// Runs all queued releases; continues after errors and returns them all.
-pub(crate) async fn replay(door: &NetManagerClient) -> Vec<Error> {
+pub(crate) async fn replay(netmanager: &NetManagerClient) -> Vec<Error> {
     let mut failures = Vec::new();
-    for file in list(&pending_dir(&door.socket)) {
-        failures.extend(replay_one(door, &file).await.err());
+    for file in list(&pending_dir(&netmanager.socket)) {
+        failures.extend(replay_one(netmanager, &file).await.err());
     }
     failures
 }
 
-async fn replay_one(door: &NetManagerClient, file: &Path) -> Result<(), Error> {
+async fn replay_one(netmanager: &NetManagerClient, file: &Path) -> Result<(), Error> {
     let unread = |source| Error::io(format!("read the release in {}", file.display()), source);
     let line = fs::read(file).map_err(unread)?;
     let request: Request = serde_json::from_slice(&line).map_err(|error| unread(error.into()))?;
     let Request::Release { .. } = request else {
         return Err(unread(io::Error::other("it is not a release request")));
     };
-    door.request(&request).await?;
+    netmanager.request(&request).await?;
     remove(file)
 }
 

@@ -10,7 +10,7 @@ fn main() {
         .client_streaming()
         .server_streaming()
         .build();
-    let door = tonic_build::manual::Service::builder()
+    let agents = tonic_build::manual::Service::builder()
         .name("LeadDoor")
         .package("weft.agent.v1")
         .comment("A lead's service for the agents of the mesh.")
@@ -124,5 +124,6 @@ fn main() {
         .comment("A lead's service for relays that run alone.")
         .method(announce)
         .build();
-    tonic_build::manual::Builder::new().compile(&[door, renewals, joins, calls, relays, registry]);
+    tonic_build::manual::Builder::new()
+        .compile(&[agents, renewals, joins, calls, relays, registry]);
 }

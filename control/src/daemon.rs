@@ -320,7 +320,7 @@ async fn addresses(
 ) -> BTreeMap<String, SocketAddr> {
     let mut found = BTreeMap::new();
     for (lead, host) in hosts {
-        let mut said = false;
+        let mut has_logged = false;
         loop {
             if let Ok(place) = host.resolve_like(listen).await {
                 found.insert(lead, place);
@@ -329,7 +329,7 @@ async fn addresses(
             if !all {
                 break;
             }
-            if !std::mem::replace(&mut said, true) {
+            if !std::mem::replace(&mut has_logged, true) {
                 tracing::warn!(
                     lead,
                     %host,

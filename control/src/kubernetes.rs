@@ -134,12 +134,12 @@ impl Kubernetes {
 }
 
 async fn forward(client: Client) -> anyhow::Result<()> {
-    let mut forwarder = weft_agent_host::network::Forwarder::open()?;
+    let mut relays = weft_agent_host::network::PortRelays::open()?;
     let mut versions = weft_agent_kubernetes::forwarded_ports(client);
     while let Some(ports) = versions.next().await {
         match ports {
             // The exit takes this pod out of the Services, whose visitors would reach the port's holder.
-            Ok(ports) => forwarder.set(&ports)?,
+            Ok(ports) => relays.set(&ports)?,
             Err(error) => tracing::warn!(
                 %error,
                 help = "harmless if rare; else check the Kubernetes API, and restore missing rights with helm upgrade",
@@ -178,12 +178,12 @@ impl Init {
                 return self.advertise(&objects).await;
             }
             None => {
-                let wish = MeshOptions {
+                let mesh_options = MeshOptions {
                     name: self.mesh.clone(),
                     prefix4: Some(self.prefix4),
                     prefix6: None,
                 };
-                authority::init(&ca, &wish)?;
+                authority::init(&ca, &mesh_options)?;
                 objects.make(AUTHORITY, read(&ca, "")?).await?;
             }
         }

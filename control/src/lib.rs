@@ -312,7 +312,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_no_name_never_becomes_another_request() {
+    fn an_invalid_name_never_becomes_another_request() {
         let ask = |words: &str, name: &str| {
             let lead = ["--lead", "127.0.0.1:1", "--credentials", "c"];
             let words = words.split(' ').map(|word| match word {

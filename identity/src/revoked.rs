@@ -313,7 +313,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_revoked_one_has_signed_is_revoked_with_it() {
+    fn a_certificate_is_revoked_with_its_signer() {
         let signer = shown("weft://m/lead/a", 5);
         let signed = CertificateInfo {
             signers: vec![signer.clone()],

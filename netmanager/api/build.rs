@@ -12,7 +12,7 @@ fn main() {
         .client_streaming()
         .server_streaming()
         .build();
-    let door = tonic_build::manual::Service::builder()
+    let nodes = tonic_build::manual::Service::builder()
         .name("NodeDoor")
         .package("weft.node.v1")
         .comment("An agent's service for the NetManagers of its cluster.")
@@ -31,5 +31,5 @@ fn main() {
         .comment("An agent's service for nodes that have no certificate yet.")
         .method(enrol)
         .build();
-    tonic_build::manual::Builder::new().compile(&[door, enrolment]);
+    tonic_build::manual::Builder::new().compile(&[nodes, enrolment]);
 }

@@ -137,19 +137,19 @@ impl Attachments {
     /// When numbers or addresses are exhausted, or the request cannot be granted.
     pub fn reserve(
         &mut self,
-        wish: &Reserve,
+        request: &Reserve,
         table: &Table,
         now_ms: u64,
     ) -> Result<&Attachment, AttachError> {
         let present = self
             .attached
             .iter()
-            .position(|attachment| attachment.key == wish.key);
+            .position(|attachment| attachment.key == request.key);
         if let Some(position) = present {
             return Ok(&self.attached[position]);
         }
         let mesh = mesh_of(table)?;
-        let host_ifname = host_ifname(&wish.key);
+        let host_ifname = host_ifname(&request.key);
         if let Some(other) = self
             .attached
             .iter()
@@ -164,12 +164,12 @@ impl Attachments {
         let earlier = self
             .vanished
             .iter()
-            .find(|it| it.instance == wish.instance)
+            .find(|it| it.instance == request.instance)
             .cloned();
         let number = earlier.as_ref().map(|it| it.number);
         let number = number.or(self.last_number.max(NODE_ENDPOINT).checked_add(1));
         let number = number.ok_or(AttachError::NoNumber)?;
-        let mac = match &wish.mac {
+        let mac = match &request.mac {
             Some(text) => text.parse()?,
             None => Mac::derived(table.node.number, number, mac::Side::Pod),
         };
@@ -194,7 +194,7 @@ impl Attachments {
             self.resting4.remove(&address);
         }
         self.attached.push(Attachment {
-            key: wish.key.clone(),
+            key: request.key.clone(),
             number,
             addr6: Ipv6Addr::from_bits(mesh.encode(Name6::Endpoint {
                 node,
@@ -205,9 +205,9 @@ impl Attachments {
             host_mac: Mac::derived(node, number, mac::Side::Host),
             host_ifname,
             host_ifindex: None,
-            netns: wish.netns.clone(),
-            pod: wish.pod.clone(),
-            instance: wish.instance.clone(),
+            netns: request.netns.clone(),
+            pod: request.pod.clone(),
+            instance: request.instance.clone(),
             since_ms: now_ms,
         });
         Ok(self.attached.last().expect("one was just pushed"))

@@ -107,7 +107,7 @@ pub enum DaemonError {
     #[error(transparent)]
     Guard(#[from] GuardError),
     #[error(transparent)]
-    Door(#[from] NodeSocketError),
+    Socket(#[from] NodeSocketError),
     #[error(transparent)]
     Links(#[from] LinksError),
     #[error(transparent)]
@@ -213,12 +213,12 @@ pub async fn run(settings: Settings) -> Result<(), DaemonError> {
         };
         tasks.spawn(metrics::serve(listener, counters, asks.clone(), gauged));
     }
-    let door = NodeSocket::bind(&settings.socket).await?;
+    let socket = NodeSocket::bind(&settings.socket).await?;
     let observers = NodeSocket::bind(&beside(&settings.socket)).await?;
     let (log, log_counters) = (datapath.flow_log()?, datapath.log_counters()?);
     let (asked_sender, mut asked) = mpsc::channel(64);
     let (table_sender, mut tables) = mpsc::channel(4);
-    let (told, mut conditions) = watch::channel(Conditions::default());
+    let (conditions_sender, mut conditions) = watch::channel(Conditions::default());
     let (identified, mut pods) = watch::channel(None);
     let (revoked, revocations) = watch::channel(Default::default());
     let traversal = Traversal::start(&mut tasks, &settings, &store, revocations).await;
@@ -257,7 +257,7 @@ pub async fn run(settings: Settings) -> Result<(), DaemonError> {
         settings: settings.clone(),
     })
     .await?;
-    tasks.spawn(door.serve(asked_sender));
+    tasks.spawn(socket.serve(asked_sender));
     tasks.spawn(observe::serve(observers, log, log_counters, asks));
     if let Some(agent) = settings.agent {
         if let Some(enrolment) = settings.enrolment {
@@ -265,7 +265,7 @@ pub async fn run(settings: Settings) -> Result<(), DaemonError> {
         }
         let inbox = Inbox {
             tables: table_sender.clone(),
-            conditions: told,
+            conditions: conditions_sender,
             pods: identified,
             revoked,
         };

@@ -85,7 +85,7 @@ impl Enrolment {
 
     /// Waits until the node has a valid certificate of its own.
     pub async fn enrol(&self, agent: &Agent) {
-        let mut said = String::new();
+        let mut last_logged = String::new();
         while !serves(agent) || self.replaces_mesh(agent) {
             match self.ask(agent).await {
                 Ok(()) => tracing::info!(
@@ -94,14 +94,14 @@ impl Enrolment {
                 ),
                 Err(error) => {
                     let why = chain(&error);
-                    if why != said {
+                    if why != last_logged {
                         tracing::warn!(
                             why,
                             help = "normal for a moment after an install; if it lasts, get the weft-agent pods ready, and let this node reach them on TCP 7101",
                             "waiting for a certificate for this node: the request to the agent failed and will be retried"
                         );
                     }
-                    said = why;
+                    last_logged = why;
                     sleep(PAUSE).await;
                 }
             }
@@ -147,8 +147,8 @@ impl Enrolment {
             request: made.request,
         };
         let asked = async {
-            let mut door = EnrolDoorClient::new(self.connect().await?);
-            let answer = door.enrol(request).await;
+            let mut client = EnrolDoorClient::new(self.connect().await?);
+            let answer = client.enrol(request).await;
             answer.map_err(|status| EnrolError::Refused(status.message().to_owned()))
         };
         let answer = timeout(ANSWER, asked).await;

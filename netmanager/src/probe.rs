@@ -326,7 +326,7 @@ impl Prober {
             loss: self.rtts.loss(),
             queues_ms: self.rtts.queues_ms(),
             reached: self.reaches.reached(),
-            coordinate: self.place.told(),
+            coordinate: self.place.published(),
         };
         observed.send_if_modified(|old| {
             let changed = *old != now;

@@ -80,12 +80,12 @@ impl NodeSocket {
             _ => {}
         }
         let listener = UnixListener::bind(path).map_err(failed("bind"))?;
-        let door = Self {
+        let socket = Self {
             listener,
             path: path.to_owned(),
         };
         fs::set_permissions(path, fs::Permissions::from_mode(0o600)).map_err(failed("protect"))?;
-        Ok(door)
+        Ok(socket)
     }
 
     pub(crate) async fn accept(&self) -> io::Result<UnixStream> {
@@ -223,13 +223,13 @@ mod tests {
     async fn a_request_is_answered_and_nonsense_is_refused() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("run/cni.sock");
-        let door = NodeSocket::bind(&path).await.unwrap();
+        let socket = NodeSocket::bind(&path).await.unwrap();
         assert!(matches!(
             NodeSocket::bind(&path).await,
             Err(NodeSocketError::InUse(_))
         ));
         let (sender, mut receiver) = mpsc::channel::<CniCall>(1);
-        let served = tokio::spawn(door.serve(sender));
+        let served = tokio::spawn(socket.serve(sender));
         let daemon = tokio::spawn(async move {
             let (request, reply) = receiver.recv().await.unwrap();
             assert_eq!(request, Request::Status);

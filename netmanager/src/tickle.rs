@@ -104,7 +104,7 @@ pub async fn follow(
 ) {
     while deaths.changed().await.is_ok() {
         let now = deaths.borrow_and_update().clone();
-        match tell_all(&mut datagrams, &now).await {
+        match notify_all(&mut datagrams, &now).await {
             Ok(0) => {}
             Ok(sent) => tracing::info!(sent, "sent ICMP errors to UDP clients of dead backends"),
             Err(error) => tracing::warn!(
@@ -169,25 +169,25 @@ pub(crate) fn provoke<'a>(
 
 /// One walk over the connections; how many there were to end.
 async fn round(flows: &mut FlowTable, deaths: &DeadBackends) -> Result<usize, TickleError> {
-    let mut door = FrameSender::open()?;
+    let mut sender = FrameSender::open()?;
     flows.rewind();
     loop {
         let page = flows.next_page()?;
         for (key, flow) in &page.flows {
             if let Some(endpoint) = to_tickle(key, flow, deaths) {
-                door.send(endpoint, &segment(key, flow, endpoint)).await?;
+                sender.send(endpoint, &segment(key, flow, endpoint)).await?;
             }
         }
         if page.is_last {
-            return Ok(door.sent);
+            return Ok(sender.sent);
         }
         tokio::task::yield_now().await;
     }
 }
 
 /// The walk over the datagrams' flows; how many clients were told.
-async fn tell_all(flows: &mut FlowTable, deaths: &DeadBackends) -> Result<usize, TickleError> {
-    let mut door = FrameSender::open()?;
+async fn notify_all(flows: &mut FlowTable, deaths: &DeadBackends) -> Result<usize, TickleError> {
+    let mut sender = FrameSender::open()?;
     flows.rewind();
     loop {
         let page = flows.next_page()?;
@@ -196,14 +196,14 @@ async fn tell_all(flows: &mut FlowTable, deaths: &DeadBackends) -> Result<usize,
             let Some(flow) = flows.get(key)? else {
                 continue;
             };
-            if let Some(endpoint) = to_tell(key, &flow, deaths)
+            if let Some(endpoint) = to_notify(key, &flow, deaths)
                 && flows.remove(page.map, key, &flow)?
             {
-                door.send(endpoint, &notice(key, endpoint)).await?;
+                sender.send(endpoint, &notice(key, endpoint)).await?;
             }
         }
         if page.is_last {
-            return Ok(door.sent);
+            return Ok(sender.sent);
         }
         tokio::task::yield_now().await;
     }
@@ -247,7 +247,7 @@ impl FrameSender {
 }
 
 /// The endpoint that waits for a dead backend, if this is its half of a flow of datagrams.
-fn to_tell<'a>(key: &FlowKey, flow: &Flow, deaths: &'a DeadBackends) -> Option<&'a Endpoint> {
+fn to_notify<'a>(key: &FlowKey, flow: &Flow, deaths: &'a DeadBackends) -> Option<&'a Endpoint> {
     let is_flow = key.proto == PROTO_UDP
         && key.direction == FLOW_FORWARD
         && flow.flags & FLOW_HAIRPIN == 0
@@ -438,7 +438,7 @@ mod tests {
             ),
             ("nobody's", FlowKey { endpoint: 8, ..key }, flow, false),
         ] {
-            assert_eq!(to_tell(&key, &flow, &deaths).is_some(), want, "{name}");
+            assert_eq!(to_notify(&key, &flow, &deaths).is_some(), want, "{name}");
         }
     }
 }

@@ -6,7 +6,7 @@ use std::{
 };
 
 use anyhow::{Context, Result};
-use weft_rig::command::said;
+use weft_rig::command::stdout_of;
 
 use crate::build;
 
@@ -40,6 +40,6 @@ impl Drop for Checkout {
 pub(crate) fn git(arguments: &[&str]) -> Result<String> {
     let mut command = Command::new("git");
     command.args(arguments).current_dir(build::root());
-    let text = said(&mut command).with_context(|| format!("git {arguments:?}"))?;
+    let text = stdout_of(&mut command).with_context(|| format!("git {arguments:?}"))?;
     Ok(text.trim().to_owned())
 }

@@ -7,13 +7,13 @@ use std::{
 };
 
 use anyhow::{Context, Result};
-use weft_rig::command::{self, said};
+use weft_rig::command::{self, stdout_of};
 
 use crate::debian::{cache, lock};
 
 /// Checks that micromamba runs.
 pub(crate) fn check() -> Result<()> {
-    said(Command::new("micromamba").arg("--version")).map(drop).context(
+    stdout_of(Command::new("micromamba").arg("--version")).map(drop).context(
         "micromamba is missing, which gets the programs: conda install -c conda-forge micromamba, or see https://mamba.readthedocs.io",
     )
 }

@@ -73,9 +73,9 @@ pub(crate) fn run(args: &FuzzArgs) -> Result<()> {
         .stderr(Stdio::piped())
         .spawn()
         .context("failed to start the engine")?;
-    let said = child.stderr.take().expect("standard error was piped");
+    let stderr = child.stderr.take().expect("standard error was piped");
     let mut executions = None;
-    for line in BufReader::new(said).lines() {
+    for line in BufReader::new(stderr).lines() {
         let line = line.context("failed to read what the engine says")?;
         eprintln!("{line}");
         executions = number_of_executions(&line).or(executions);

@@ -345,8 +345,8 @@ pub(crate) fn is_alarm(line: &str) -> bool {
 /// Counts such lines in this machine's kernel log.
 pub(crate) fn kernel_alarms() -> usize {
     let log = Command::new("dmesg").stderr(Stdio::null()).output();
-    let said = log.map(|output| output.stdout).unwrap_or_default();
-    String::from_utf8_lossy(&said)
+    let stdout = log.map(|output| output.stdout).unwrap_or_default();
+    String::from_utf8_lossy(&stdout)
         .lines()
         .filter(|line| is_alarm(line))
         .count()

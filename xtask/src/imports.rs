@@ -193,11 +193,14 @@ impl Drop for Lead {
 }
 
 fn succeeded(output: &Output) -> Result<()> {
-    let said = String::from_utf8_lossy(&output.stderr);
+    let stderr = String::from_utf8_lossy(&output.stderr);
     ensure!(
         output.status.success(),
         "{}",
-        said.split_once("error: ").map_or(&*said, |it| it.1).trim()
+        stderr
+            .split_once("error: ")
+            .map_or(&*stderr, |it| it.1)
+            .trim()
     );
     Ok(())
 }

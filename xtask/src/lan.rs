@@ -8,7 +8,7 @@ use std::{
 };
 
 use anyhow::Result;
-use weft_rig::command::{Process, said};
+use weft_rig::command::{Process, stdout_of};
 
 use crate::demo::mesh::Mesh;
 
@@ -55,7 +55,7 @@ impl Device {
             ("NODES", &nodes),
             ("ADDRESS", ADDRESS),
         ];
-        said(Command::new("sh").args(["-ec", SETUP]).envs(variables))?;
+        stdout_of(Command::new("sh").args(["-ec", SETUP]).envs(variables))?;
         Ok(device)
     }
 
@@ -79,7 +79,7 @@ impl Device {
     }
 
     pub(crate) fn run(&self, script: &str) -> Result<String> {
-        said(&mut self.shell(script))
+        stdout_of(&mut self.shell(script))
     }
 
     pub(crate) fn start(&mut self, line: &str) -> Result<()> {
@@ -95,7 +95,7 @@ impl Device {
 impl Drop for Device {
     fn drop(&mut self) {
         self.servers.clear();
-        let _ = said(Command::new("ip").args(["netns", "delete", &self.netns]));
+        let _ = stdout_of(Command::new("ip").args(["netns", "delete", &self.netns]));
         for folder in self.resolvers.iter().chain([&self.dir]) {
             let _ = fs::remove_dir_all(folder);
         }

@@ -187,8 +187,8 @@ fn steps(mesh: &Mesh, report: &Report, goal: &str, (newer, folder): (&Path, &Pat
 
 /// The line of `weft diagnose` about the nodes that do not check their callers.
 fn unchecked_nodes(mesh: &Mesh) -> Result<Option<String>> {
-    let said = mesh.attempt(&["diagnose"])?.says("versions")?.stdout;
-    let line = said
+    let output = mesh.attempt(&["diagnose"])?.says("versions")?.stdout;
+    let line = output
         .lines()
         .find(|it| it.contains("do not check their callers"));
     Ok(line.map(|it| it.trim().to_owned()))

@@ -44,8 +44,9 @@ fn settle(pod: &Netns) {
     }
 }
 
-fn reserve_of(door: &FakeCniServer) -> Reserve {
-    door.asked()
+fn reserve_of(server: &FakeCniServer) -> Reserve {
+    server
+        .asked()
         .into_iter()
         .find_map(|request| match request {
             Request::Reserve(reserve) => Some(reserve),
@@ -59,8 +60,8 @@ fn reserve_of(door: &FakeCniServer) -> Reserve {
 fn add_wires_the_pod_and_del_leaves_it_as_it_was() {
     let (host, pod) = host_and_pod();
     let (host_before, pod_before) = (host.snapshot(), pod.snapshot());
-    let door = FakeCniServer::open();
-    let add = Plugin::new("ADD", &door).on(&host, &pod);
+    let server = FakeCniServer::open();
+    let add = Plugin::new("ADD", &server).on(&host, &pod);
     let result = add.succeed();
     let given = reservation(2);
 
@@ -114,9 +115,9 @@ fn add_wires_the_pod_and_del_leaves_it_as_it_was() {
     let host_link = host.ip_json("link show weft2").remove(0);
     assert_eq!(host_link["address"], given.host_mac, "{host_link}");
     assert_eq!(host_link["operstate"], "UP", "{host_link}");
-    assert_eq!(door.ops(), ["reserve", "activate"]);
+    assert_eq!(server.ops(), ["reserve", "activate"]);
     assert_eq!(
-        door.active().into_values().collect::<Vec<_>>(),
+        server.active().into_values().collect::<Vec<_>>(),
         [host_link["ifindex"].as_u64().unwrap() as u32]
     );
 
@@ -127,7 +128,7 @@ fn add_wires_the_pod_and_del_leaves_it_as_it_was() {
     }
     assert_eq!(host.snapshot(), host_before);
     assert_eq!(pod.snapshot(), pod_before);
-    assert!(door.reservations().is_empty());
+    assert!(server.reservations().is_empty());
 }
 
 #[test]
@@ -135,8 +136,8 @@ fn add_wires_the_pod_and_del_leaves_it_as_it_was() {
 fn the_result_has_the_shape_of_the_asked_version() {
     for version in ["0.3.1", "0.4.0", "1.0.0", "1.1.0"] {
         let (host, pod) = host_and_pod();
-        let door = FakeCniServer::open();
-        let add = Plugin::new("ADD", &door)
+        let server = FakeCniServer::open();
+        let add = Plugin::new("ADD", &server)
             .on(&host, &pod)
             .set("cniVersion", version);
         let mut result = add.succeed();
@@ -158,8 +159,8 @@ fn a_pod_whose_default_is_no_ipv6_gets_it_on_this_interface_alone() {
     let pod = Netns::new("pod");
     let default = "/proc/sys/net/ipv6/conf/default/disable_ipv6";
     pod.exec(&["sh", "-c", &format!("echo 1 >{default}")]);
-    let door = FakeCniServer::open();
-    Plugin::new("ADD", &door).on(&host, &pod).succeed();
+    let server = FakeCniServer::open();
+    Plugin::new("ADD", &server).on(&host, &pod).succeed();
     assert!(pod.ip("-6 addr show net1").contains("fd00:1:2::7:0:2/128"));
     assert_eq!(pod.exec(&["cat", default]).trim(), "1");
 }
@@ -169,7 +170,7 @@ fn a_pod_whose_default_is_no_ipv6_gets_it_on_this_interface_alone() {
 fn chained_it_adds_its_own_interface_and_keeps_the_result_before() {
     let (host, pod) = host_and_pod();
     let (host_before, pod_before) = (host.snapshot(), pod.snapshot());
-    let door = FakeCniServer::open();
+    let server = FakeCniServer::open();
     let prev = json!({
         "cniVersion": "1.1.0",
         "interfaces": [
@@ -181,7 +182,7 @@ fn chained_it_adds_its_own_interface_and_keeps_the_result_before() {
         "dns": {"nameservers": ["10.96.0.10"]},
         "com.example/future": {"kept": true},
     });
-    let add = Plugin::new("ADD", &door)
+    let add = Plugin::new("ADD", &server)
         .on(&host, &pod)
         .env("CNI_IFNAME", "eth0")
         .set("prevResult", prev.clone());
@@ -198,7 +199,7 @@ fn chained_it_adds_its_own_interface_and_keeps_the_result_before() {
     assert_eq!(result["com.example/future"], prev["com.example/future"]);
     assert_eq!(result["interfaces"][3]["name"], "weft0");
     assert_eq!(result["ips"][1]["interface"], 3);
-    assert_eq!(reserve_of(&door).key.ifname, "weft0");
+    assert_eq!(reserve_of(&server).key.ifname, "weft0");
 
     let check = add
         .clone()
@@ -222,7 +223,7 @@ fn chained_it_adds_its_own_interface_and_keeps_the_result_before() {
     del.succeed();
     assert_eq!(host.snapshot(), host_before);
     assert!(!pod.link_names().contains(&"weft0".to_owned()));
-    assert!(door.reservations().is_empty());
+    assert!(server.reservations().is_empty());
     del.on(&host, &pod).succeed();
     assert_eq!(
         pod.snapshot(),
@@ -236,18 +237,18 @@ fn chained_it_adds_its_own_interface_and_keeps_the_result_before() {
 fn an_interface_that_exists_is_refused_and_survives_the_del() {
     let (host, pod) = host_and_pod();
     let (host_before, pod_before) = (host.snapshot(), pod.snapshot());
-    let door = FakeCniServer::open();
-    let add = Plugin::new("ADD", &door)
+    let server = FakeCniServer::open();
+    let add = Plugin::new("ADD", &server)
         .on(&host, &pod)
         .env("CNI_IFNAME", "eth0");
     let (code, message) = add.fail();
     assert_eq!(code, 4, "{message}");
     assert!(message.contains("eth0"), "{message}");
-    assert!(door.asked().is_empty());
+    assert!(server.asked().is_empty());
     add.command("DEL").succeed();
     assert_eq!(pod.snapshot(), pod_before);
 
-    let chained = Plugin::new("ADD", &door)
+    let chained = Plugin::new("ADD", &server)
         .on(&host, &pod)
         .set("prevResult", json!({}))
         .set("ifname", "eth0");
@@ -260,8 +261,8 @@ fn an_interface_that_exists_is_refused_and_survives_the_del() {
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
 fn a_second_attachment_of_a_pod_is_refused_and_the_first_lives_on() {
     let (host, pod) = host_and_pod();
-    let door = FakeCniServer::open();
-    let first = Plugin::new("ADD", &door).on(&host, &pod);
+    let server = FakeCniServer::open();
+    let first = Plugin::new("ADD", &server).on(&host, &pod);
     let result = first.succeed();
     let (host_before, pod_before) = (host.snapshot(), pod.snapshot());
     let second = first.clone().env("CNI_IFNAME", "net2");
@@ -271,7 +272,7 @@ fn a_second_attachment_of_a_pod_is_refused_and_the_first_lives_on() {
     second.command("DEL").succeed();
     assert_eq!(host.snapshot(), host_before);
     assert_eq!(pod.snapshot(), pod_before);
-    assert_eq!(door.reservations().len(), 1);
+    assert_eq!(server.reservations().len(), 1);
     first.command("CHECK").set("prevResult", result).succeed();
 }
 
@@ -290,12 +291,12 @@ fn a_failed_add_is_rolled_back_in_full() {
         ),
         ("activate", InjectedFault::Garble, 102),
     ] {
-        let door = FakeCniServer::open();
-        door.mood(op, mood.clone());
-        let add = Plugin::new("ADD", &door).on(&host, &pod);
+        let server = FakeCniServer::open();
+        server.mood(op, mood.clone());
+        let add = Plugin::new("ADD", &server).on(&host, &pod);
         let (got, message) = add.fail();
         assert_eq!(got, code, "{op} {mood:?}: {message}");
-        assert_eq!(door.ops().last(), Some(&"release"), "{op} {mood:?}");
+        assert_eq!(server.ops().last(), Some(&"release"), "{op} {mood:?}");
         assert_eq!(host.snapshot(), host_before, "{op} {mood:?}");
         assert_eq!(pod.snapshot(), pod_before, "{op} {mood:?}");
         add.command("DEL").succeed();
@@ -316,8 +317,8 @@ fn a_read_only_proc_sys_is_named_unless_the_settings_are_right_already() {
     let read_only = "mount --bind /proc/sys /proc/sys && mount -o remount,bind,ro /proc/sys";
     let (host, pod) = host_and_pod();
     let pod_before = pod.snapshot();
-    let door = FakeCniServer::open();
-    let add = Plugin::new("ADD", &door).on(&host, &pod).after(read_only);
+    let server = FakeCniServer::open();
+    let add = Plugin::new("ADD", &server).on(&host, &pod).after(read_only);
     let (code, message) = add.fail();
     assert_eq!(code, 5, "{message}");
     for word in [
@@ -342,8 +343,8 @@ fn a_pod_without_a_reverse_path_filter_gets_none() {
     let (host, pod) = (Netns::new("host"), Netns::new("pod"));
     let off = "echo 0 | tee /proc/sys/net/ipv4/conf/all/rp_filter /proc/sys/net/ipv4/conf/default/rp_filter";
     pod.exec(&["sh", "-c", off]);
-    let door = FakeCniServer::open();
-    Plugin::new("ADD", &door).on(&host, &pod).succeed();
+    let server = FakeCniServer::open();
+    Plugin::new("ADD", &server).on(&host, &pod).succeed();
     let rp_filter = pod.exec(&["cat", "/proc/sys/net/ipv4/conf/net1/rp_filter"]);
     assert_eq!(rp_filter.trim(), "0");
 }
@@ -394,10 +395,10 @@ fn the_identity_and_the_mac_reach_the_netmanager_in_any_order() {
     ];
     for (change, instance, mac) in cases {
         let (host, pod) = host_and_pod();
-        let door = FakeCniServer::open();
-        let add = change(Plugin::new("ADD", &door).on(&host, &pod));
+        let server = FakeCniServer::open();
+        let add = change(Plugin::new("ADD", &server).on(&host, &pod));
         let result = add.succeed();
-        let reserve = reserve_of(&door);
+        let reserve = reserve_of(&server);
         assert_eq!(reserve.instance, instance);
         assert_eq!(reserve.mac.as_deref(), mac);
         assert_eq!(reserve.netns, pod.path().to_str().unwrap());
@@ -419,8 +420,8 @@ fn the_identity_and_the_mac_reach_the_netmanager_in_any_order() {
 fn del_finds_the_pair_when_the_runtime_lost_the_namespace() {
     let (host, pod) = host_and_pod();
     let before = host.snapshot();
-    let door = FakeCniServer::open();
-    let add = Plugin::new("ADD", &door).on(&host, &pod);
+    let server = FakeCniServer::open();
+    let add = Plugin::new("ADD", &server).on(&host, &pod);
     add.succeed();
     // Somebody still holds the namespace; its file is gone.
     let holder = std::fs::File::open(pod.path()).unwrap();
@@ -435,21 +436,21 @@ fn del_finds_the_pair_when_the_runtime_lost_the_namespace() {
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
 fn an_add_takes_back_the_queued_release_of_its_attachment() {
     let (host, pod) = host_and_pod();
-    let door = FakeCniServer::open();
-    let add = Plugin::new("ADD", &door).on(&host, &pod);
-    door.mood("release", InjectedFault::Refuse(11, "restarting"));
+    let server = FakeCniServer::open();
+    let add = Plugin::new("ADD", &server).on(&host, &pod);
+    server.mood("release", InjectedFault::Refuse(11, "restarting"));
     add.clone().command("DEL").succeed();
     let key = AttachmentKey {
         network: "weft".into(),
         container_id: "c1".into(),
         ifname: "net1".into(),
     };
-    let queued = door.pending().join(key.file_name());
+    let queued = server.pending().join(key.file_name());
     assert!(queued.exists());
-    door.good_mood();
+    server.good_mood();
     add.succeed();
     assert!(!queued.exists());
-    assert_eq!(door.ops()[2..], ["release", "reserve", "activate"]);
+    assert_eq!(server.ops()[2..], ["release", "reserve", "activate"]);
 }
 
 #[test]
@@ -457,13 +458,13 @@ fn an_add_takes_back_the_queued_release_of_its_attachment() {
 fn parallel_adds_and_dels_do_not_meet() {
     let host = Netns::new("host");
     let before = host.snapshot();
-    let door = FakeCniServer::open();
+    let server = FakeCniServer::open();
     let pods: Vec<_> = (0..6).map(|_| Netns::new("pod")).collect();
     let adds: Vec<_> = pods
         .iter()
         .zip(["c0", "c1", "c2", "c3", "c4", "c5"])
         .map(|(pod, id)| {
-            Plugin::new("ADD", &door)
+            Plugin::new("ADD", &server)
                 .on(&host, pod)
                 .env("CNI_CONTAINERID", id)
         })
@@ -476,7 +477,7 @@ fn parallel_adds_and_dels_do_not_meet() {
         }
     };
     all(&adds);
-    assert_eq!(door.active().len(), 6);
+    assert_eq!(server.active().len(), 6);
     let mixed: Vec<_> = adds
         .iter()
         .enumerate()
@@ -490,7 +491,7 @@ fn parallel_adds_and_dels_do_not_meet() {
         .collect();
     all(&mixed);
     assert_eq!(
-        door.active().len(),
+        server.active().len(),
         3,
         "a DEL of somebody else's container touches nothing"
     );
@@ -528,7 +529,7 @@ fn a_limit_on_egress_comes_from_the_runtime_the_annotation_or_the_api_server() {
             Err("kubernetes.io/egress-bandwidth: \"5Mbps\" is no rate"),
         ),
     ] {
-        let ((host, pod), door) = (host_and_pod(), FakeCniServer::open());
+        let ((host, pod), server) = (host_and_pod(), FakeCniServer::open());
         let resident = Resident {
             uid: "u".to_owned(),
             is_attached: true,
@@ -537,8 +538,8 @@ fn a_limit_on_egress_comes_from_the_runtime_the_annotation_or_the_api_server() {
             egress_bandwidth: listed.map(str::to_owned),
             blocks_metadata: false,
         };
-        door.list("shop/web", resident);
-        let add = Plugin::new("ADD", &door)
+        server.list("shop/web", resident);
+        let add = Plugin::new("ADD", &server)
             .on(&host, &pod)
             .env("CNI_ARGS", "K8S_POD_NAMESPACE=shop;K8S_POD_NAME=web")
             .set("runtimeConfig", runtime);

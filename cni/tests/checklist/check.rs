@@ -40,8 +40,8 @@ fn check_names_what_is_gone() {
         ),
     ] {
         let (host, pod) = host_and_pod();
-        let door = FakeCniServer::open();
-        let add = Plugin::new("ADD", &door).on(&host, &pod);
+        let server = FakeCniServer::open();
+        let add = Plugin::new("ADD", &server).on(&host, &pod);
         let check = add
             .clone()
             .command("CHECK")
@@ -59,8 +59,8 @@ fn check_names_what_is_gone() {
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
 fn check_fails_without_registration_or_result_but_not_without_a_netmanager() {
     let (host, pod) = host_and_pod();
-    let door = FakeCniServer::open();
-    let add = Plugin::new("ADD", &door).on(&host, &pod);
+    let server = FakeCniServer::open();
+    let add = Plugin::new("ADD", &server).on(&host, &pod);
     let check = add
         .clone()
         .command("CHECK")
@@ -76,7 +76,7 @@ fn check_fails_without_registration_or_result_but_not_without_a_netmanager() {
         .clone()
         .set("socket", "/run/weft-cni-nowhere/cni.sock")
         .succeed();
-    door.mood("check", InjectedFault::Refuse(100, "not published"));
+    server.mood("check", InjectedFault::Refuse(100, "not published"));
     let (code, message) = check.fail();
     assert_eq!((code, &*message), (101, "not published"));
 }
@@ -85,7 +85,7 @@ fn check_fails_without_registration_or_result_but_not_without_a_netmanager() {
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
 fn the_clusters_chain_keeps_its_addresses_and_routes_and_passes_check() {
     let (host, pod) = host_and_pod();
-    let door = FakeCniServer::open();
+    let server = FakeCniServer::open();
     let prev = json!({
         "cniVersion": "1.1.0",
         "interfaces": [{"name": "eth0", "sandbox": pod.path()}],
@@ -93,7 +93,7 @@ fn the_clusters_chain_keeps_its_addresses_and_routes_and_passes_check() {
         "routes": [{"dst": "0.0.0.0/0"}],
     });
     let annotations = json!({"io.kubernetes.cri.pod-annotations": {"weft.dev/attach": "true"}});
-    let add = Plugin::new("ADD", &door)
+    let add = Plugin::new("ADD", &server)
         .on(&host, &pod)
         .env("CNI_IFNAME", "eth0")
         .set("attach", "annotated")
@@ -121,10 +121,10 @@ fn a_runtime_that_passes_only_the_pods_name_attaches_those_that_ask() {
         (Some((false, false)), Value::Null),
         (None, Value::Null),
     ] {
-        let ((host, pod), door) = (host_and_pod(), FakeCniServer::open());
+        let ((host, pod), server) = (host_and_pod(), FakeCniServer::open());
         if let Some((is_attached, has_networks)) = listed {
             let uid = "u".to_owned();
-            door.list(
+            server.list(
                 "shop/web",
                 Resident {
                     egress_bandwidth: None,
@@ -140,7 +140,7 @@ fn a_runtime_that_passes_only_the_pods_name_attaches_those_that_ask() {
         // As cri-dockerd passes them.
         let args =
             "IgnoreUnknown=1;K8S_POD_NAMESPACE=shop;K8S_POD_NAME=web;K8S_POD_INFRA_CONTAINER_ID=c";
-        let add = Plugin::new("ADD", &door)
+        let add = Plugin::new("ADD", &server)
             .on(&host, &pod)
             .env("CNI_IFNAME", "eth0")
             .env("CNI_ARGS", args)
@@ -157,6 +157,6 @@ fn a_runtime_that_passes_only_the_pods_name_attaches_those_that_ask() {
             .set("prevResult", result)
             .succeed();
         add.command("DEL").succeed();
-        assert_eq!(door.reservations(), []);
+        assert_eq!(server.reservations(), []);
     }
 }

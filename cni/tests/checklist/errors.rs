@@ -11,8 +11,8 @@ use crate::{
 
 #[test]
 fn the_environment_is_refused_with_all_names_at_once() {
-    let door = FakeCniServer::open();
-    let add = Plugin::new("ADD", &door).env("CNI_NETNS", "/run/netns/gone");
+    let server = FakeCniServer::open();
+    let add = Plugin::new("ADD", &server).env("CNI_NETNS", "/run/netns/gone");
     let bare = add
         .clone()
         .unset("CNI_CONTAINERID")
@@ -82,13 +82,16 @@ fn the_environment_is_refused_with_all_names_at_once() {
             assert!(message.contains(name), "{name} in {message:?}");
         }
     }
-    assert!(door.asked().is_empty(), "validated before anything is done");
+    assert!(
+        server.asked().is_empty(),
+        "validated before anything is done"
+    );
 }
 
 #[test]
 fn a_wrong_configuration_is_refused_by_its_key_and_value() {
-    let door = FakeCniServer::open();
-    let add = Plugin::new("ADD", &door).env("CNI_NETNS", "/run/netns/gone");
+    let server = FakeCniServer::open();
+    let add = Plugin::new("ADD", &server).env("CNI_NETNS", "/run/netns/gone");
     let ips = json!({"ips": ["10.16.0.9/32"]});
     let annotations = json!({"io.kubernetes.cri.pod-annotations": {"weft.dev/service": "a/b/c"}});
     let cases: [(Plugin, u64, &[&str]); 14] = [
@@ -140,13 +143,16 @@ fn a_wrong_configuration_is_refused_by_its_key_and_value() {
     let (code, message) = add.set("runtimeConfig", annotations).fail();
     assert_eq!(code, 7, "{message}");
     assert!(message.contains("weft.dev/epoch"), "{message}");
-    assert!(door.asked().is_empty(), "validated before anything is done");
+    assert!(
+        server.asked().is_empty(),
+        "validated before anything is done"
+    );
 }
 
 #[test]
 fn status_is_truthful() {
-    let door = FakeCniServer::open();
-    let status = Plugin::new("STATUS", &door)
+    let server = FakeCniServer::open();
+    let status = Plugin::new("STATUS", &server)
         .unset("CNI_CONTAINERID")
         .unset("CNI_IFNAME");
     assert_eq!(status.succeed(), Value::Null);
@@ -156,7 +162,7 @@ fn status_is_truthful() {
         (InjectedFault::Refuse(100, "no programs"), 50),
         (InjectedFault::Garble, 50),
     ] {
-        door.mood("status", mood.clone());
+        server.mood("status", mood.clone());
         let (got, message) = status.fail();
         assert_eq!(got, code, "{mood:?}: {message}");
     }
@@ -171,10 +177,10 @@ fn status_is_truthful() {
 
 #[test]
 fn a_netmanager_that_never_answers_is_given_up_in_time() {
-    let door = FakeCniServer::open();
-    door.mood("status", InjectedFault::Hang);
+    let server = FakeCniServer::open();
+    server.mood("status", InjectedFault::Hang);
     let start = Instant::now();
-    let (code, message) = Plugin::new("STATUS", &door).fail();
+    let (code, message) = Plugin::new("STATUS", &server).fail();
     assert_eq!(code, 50, "{message}");
     assert!(message.contains("did not answer"), "{message}");
     assert!(

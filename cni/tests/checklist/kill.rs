@@ -22,11 +22,11 @@ fn killed_while_the_netmanager_thinks() {
     let (host, pod) = (Netns::new("host"), Netns::new("pod"));
     let (host_before, pod_before) = (host.snapshot(), pod.snapshot());
     for op in ["reserve", "activate"] {
-        let door = FakeCniServer::open();
-        door.mood(op, InjectedFault::Hang);
-        let add = Plugin::new("ADD", &door).on(&host, &pod);
+        let server = FakeCniServer::open();
+        server.mood(op, InjectedFault::Hang);
+        let add = Plugin::new("ADD", &server).on(&host, &pod);
         let child = add.start();
-        door.wait_for(op);
+        server.wait_for(op);
         kill(child);
         if op == "activate" {
             assert!(
@@ -34,11 +34,11 @@ fn killed_while_the_netmanager_thinks() {
                 "nothing leaves before the programs"
             );
         }
-        door.good_mood();
+        server.good_mood();
         add.clone().command("DEL").succeed();
         assert_eq!(host.snapshot(), host_before, "{op}");
         assert_eq!(pod.snapshot(), pod_before, "{op}");
-        assert!(door.reservations().is_empty(), "{op}");
+        assert!(server.reservations().is_empty(), "{op}");
         add.succeed();
         add.command("DEL").succeed();
     }
@@ -49,8 +49,8 @@ fn killed_while_the_netmanager_thinks() {
 fn killed_at_any_moment() {
     let (host, pod) = (Netns::new("host"), Netns::new("pod"));
     let (host_before, pod_before) = (host.snapshot(), pod.snapshot());
-    let door = FakeCniServer::open();
-    let add = Plugin::new("ADD", &door).on(&host, &pod);
+    let server = FakeCniServer::open();
+    let add = Plugin::new("ADD", &server).on(&host, &pod);
     let del = add.clone().command("DEL");
     for step in 0..40 {
         let child = add.start();
@@ -65,7 +65,7 @@ fn killed_at_any_moment() {
         del.succeed();
         assert_eq!(host.snapshot(), host_before, "step {step}");
         assert_eq!(pod.snapshot(), pod_before, "step {step}");
-        assert!(door.reservations().is_empty(), "step {step}");
+        assert!(server.reservations().is_empty(), "step {step}");
     }
     add.succeed();
     del.succeed();
@@ -77,10 +77,10 @@ fn killed_at_any_moment() {
 fn a_netmanager_that_hangs_ends_the_add_in_time_with_everything_undone() {
     let (host, pod) = (Netns::new("host"), Netns::new("pod"));
     let (host_before, pod_before) = (host.snapshot(), pod.snapshot());
-    let door = FakeCniServer::open();
-    door.mood("activate", InjectedFault::Hang);
+    let server = FakeCniServer::open();
+    server.mood("activate", InjectedFault::Hang);
     let start = Instant::now();
-    let (code, message) = Plugin::new("ADD", &door).on(&host, &pod).fail();
+    let (code, message) = Plugin::new("ADD", &server).on(&host, &pod).fail();
     assert_eq!(code, 11, "{message}");
     assert!(
         start.elapsed() < Duration::from_secs(14),
@@ -89,7 +89,7 @@ fn a_netmanager_that_hangs_ends_the_add_in_time_with_everything_undone() {
     );
     assert_eq!(host.snapshot(), host_before);
     assert_eq!(pod.snapshot(), pod_before);
-    let queued = std::fs::read_dir(door.pending()).unwrap().count();
+    let queued = std::fs::read_dir(server.pending()).unwrap().count();
     assert_eq!(
         queued, 1,
         "the reservation is released as soon as somebody listens"

@@ -23,9 +23,12 @@ fn cloud(pod: &Netns) -> Netns {
 
 fn reaches(pod: &Netns, address: &str, port: u16) -> bool {
     let script = format!("exec 2>&1; (: </dev/tcp/{address}/{port}); true");
-    let said = pod.exec(&["env", "LC_ALL=C", "timeout", "30", "bash", "-c", &script]);
-    let is_reached = said.contains("Connection refused");
-    assert!(is_reached || said.contains("Permission denied"), "{said}");
+    let output = pod.exec(&["env", "LC_ALL=C", "timeout", "30", "bash", "-c", &script]);
+    let is_reached = output.contains("Connection refused");
+    assert!(
+        is_reached || output.contains("Permission denied"),
+        "{output}"
+    );
     is_reached
 }
 
@@ -43,7 +46,7 @@ fn a_goals_pod_reaches_only_the_name_server_of_a_metadata_service() {
         // Multus passes no annotations.
         (json!({}), true, false),
     ] {
-        let ((host, pod), door) = (host_and_pod(), FakeCniServer::open());
+        let ((host, pod), server) = (host_and_pod(), FakeCniServer::open());
         let _cloud = cloud(&pod);
         let resident = Resident {
             uid: "u".to_owned(),
@@ -53,8 +56,8 @@ fn a_goals_pod_reaches_only_the_name_server_of_a_metadata_service() {
             egress_bandwidth: None,
             blocks_metadata: is_listed_as_blocked,
         };
-        door.list("shop/web", resident);
-        let add = Plugin::new("ADD", &door)
+        server.list("shop/web", resident);
+        let add = Plugin::new("ADD", &server)
             .on(&host, &pod)
             .env("CNI_ARGS", "K8S_POD_NAMESPACE=shop;K8S_POD_NAME=web")
             .set(

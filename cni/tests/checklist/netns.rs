@@ -7,7 +7,7 @@ use std::{
 };
 
 use serde_json::Value;
-use weft_rig::command::said;
+use weft_rig::command::stdout_of;
 
 pub(crate) struct Netns {
     name: String,
@@ -78,10 +78,10 @@ impl Netns {
 
 impl Drop for Netns {
     fn drop(&mut self) {
-        let _ = said(Command::new("ip").args(["netns", "del", &self.name]));
+        let _ = stdout_of(Command::new("ip").args(["netns", "del", &self.name]));
     }
 }
 
 fn ok(command: &mut Command) -> String {
-    said(command).unwrap_or_else(|error| panic!("{command:?}: {error}"))
+    stdout_of(command).unwrap_or_else(|error| panic!("{command:?}: {error}"))
 }

@@ -32,7 +32,7 @@ pub(crate) struct Answer {
 }
 
 impl Plugin {
-    pub(crate) fn new(command: &str, door: &FakeCniServer) -> Self {
+    pub(crate) fn new(command: &str, server: &FakeCniServer) -> Self {
         let env = [
             ("CNI_COMMAND", command),
             ("CNI_CONTAINERID", "c1"),
@@ -44,7 +44,7 @@ impl Plugin {
             before: None,
             env: env.map(|(key, value)| (key, value.to_owned())).into(),
             config: json!({
-                "cniVersion": "1.1.0", "name": "weft", "type": "weft-cni", "socket": door.socket(),
+                "cniVersion": "1.1.0", "name": "weft", "type": "weft-cni", "socket": server.socket(),
             }),
             stdin: None,
         }

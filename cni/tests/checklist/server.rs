@@ -40,15 +40,15 @@ pub(crate) struct FakeCniServer {
 
 impl FakeCniServer {
     pub(crate) fn open() -> Self {
-        let door = Self::closed();
-        let listener = UnixListener::bind(door.socket()).unwrap();
-        let state = door.state.clone();
+        let server = Self::closed();
+        let listener = UnixListener::bind(server.socket()).unwrap();
+        let state = server.state.clone();
         std::thread::spawn(move || {
             for stream in listener.incoming().flatten() {
                 serve(stream, &state);
             }
         });
-        door
+        server
     }
 
     /// A socket path with no listener.

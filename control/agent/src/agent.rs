@@ -58,7 +58,7 @@ pub enum AgentError {
     #[error("failed to start the node enrolment server")]
     Enrolment(#[source] Box<dyn std::error::Error + Send + Sync>),
     #[error("the agent's server for nodes failed")]
-    Door(#[source] tonic::transport::Error),
+    NodeServer(#[source] tonic::transport::Error),
 }
 
 #[derive(Debug)]
@@ -125,15 +125,15 @@ impl Agent {
             state: self.state,
             run: self.config.driver.run_dir().to_owned(),
         };
-        let shelf: Arc<dyn StateStorage> = match &self.config.driver {
+        let storage: Arc<dyn StateStorage> = match &self.config.driver {
             #[cfg(feature = "kubernetes")]
             DriverConfig::Kubernetes(_) => {
-                let shelf = ConfigMapStorage::open(folder.clone()).await;
-                Arc::new(shelf.map_err(AgentError::Session)?)
+                let storage = ConfigMapStorage::open(folder.clone()).await;
+                Arc::new(storage.map_err(AgentError::Session)?)
             }
             _ => Arc::new(folder.clone()),
         };
-        let (store, writer, kept) = Store::open(Some(shelf), &owner, now)?;
+        let (store, writer, kept) = Store::open(Some(storage), &owner, now)?;
         folder.hold_run_dir()?;
         let scheduler = self.driver.subscribe().scheduler;
         let declared = scheduler.as_ref().map(|it| it.declared.clone());
@@ -147,23 +147,23 @@ impl Agent {
         let (event, events) = mpsc::channel(EVENTS);
         let (outbox, outgoing) = watch::channel(Outbox {
             // The first hello may precede the engine's first turn.
-            revision: kept.charge.orders.as_ref().map(|it| it.revision),
-            session: kept.charge.session,
-            records: kept.charge.records.clone(),
+            revision: kept.lead_session.orders.as_ref().map(|it| it.revision),
+            session: kept.lead_session.session,
+            records: kept.lead_session.records.clone(),
             ..Outbox::default()
         });
-        let (conditions, telling) = watch::channel(Conditions::default());
+        let (conditions, conditions_receiver) = watch::channel(Conditions::default());
         let revoked = self.credentials.revoked();
-        if let Some(orders) = &kept.charge.orders {
+        if let Some(orders) = &kept.lead_session.orders {
             revoked.set(orders.revoked.clone());
         }
-        let mut door = NodeServer::new(identity, nodes, event.clone(), revoked.clone());
-        door.pods = pods;
+        let mut node_server = NodeServer::new(identity, nodes, event.clone(), revoked.clone());
+        node_server.pods = pods;
         let routes = watch::Sender::default();
         let router = CallRouter {
             own: self.driver.inside(),
             routes: routes.subscribe(),
-            pending: door.calls.clone(),
+            pending: node_server.calls.clone(),
         };
         let access = match declared {
             Some(_) => self.driver.inside(),
@@ -216,7 +216,7 @@ impl Agent {
             namespaces,
             total: self.config.accepts.total,
             outbox: outgoing,
-            conditions: telling,
+            conditions: conditions_receiver,
             events: event,
             calls: access.map(CallHandler::new),
             declared,
@@ -298,8 +298,8 @@ impl Agent {
         }
         tasks.spawn(finish(leads.run(end.clone())));
         tasks.spawn(finish(engine.run(end.clone())));
-        let serving = door.serve(self.listener, server, end.clone());
-        tasks.spawn(async { serving.await.map_err(AgentError::Door) });
+        let serving = node_server.serve(self.listener, server, end.clone());
+        tasks.spawn(async { serving.await.map_err(AgentError::NodeServer) });
         // The writer runs until the engine drops the store, so no queued write is lost.
         let writing = tokio::spawn(writer.run());
         let mut outcome = Ok(());

@@ -47,7 +47,7 @@ impl CallHandler {
 
     /// Serves a call from `lead` in a background task.
     pub(crate) fn answer(&self, lead: HostPort, lines: Arc<dyn LeadConnector>, call: Call) {
-        let is_bulk = matches!(call.wish, CallOperation::Upload(_));
+        let is_bulk = matches!(call.operation, CallOperation::Upload(_));
         let yielding = is_bulk.then(|| lines.yielding()).flatten();
         let lines = yielding.clone().unwrap_or(lines);
         let answered = open_at_lead(lead.clone(), lines, call.number.clone());
@@ -86,10 +86,10 @@ impl CallHandler {
 pub(crate) fn perform(
     inside: &dyn InstanceAccess,
     id: &InstanceId,
-    wish: CallOperation,
+    operation: CallOperation,
     ends: CallChannels,
 ) -> CallFuture {
-    match wish {
+    match operation {
         CallOperation::Logs(query) => inside.logs(id, query, ends),
         CallOperation::Exec(query) => inside.exec(id, query, ends),
         CallOperation::Upload(offer) => inside.receive(id, offer, ends),
@@ -137,16 +137,16 @@ async fn talk(
             return;
         }
     };
-    let (said, from) = mpsc::channel(QUEUE);
+    let (outbound, from) = mpsc::channel(QUEUE);
     let ends = CallChannels {
         from,
         to: to.clone(),
     };
-    let done = perform(&*inside, &call.instance, call.wish, ends);
+    let done = perform(&*inside, &call.instance, call.operation, ends);
     let listen = async {
         while let Ok(Some(frame)) = heard.message().await {
             // A call that takes no input does not read this channel.
-            let _ = said.send(frame).await;
+            let _ = outbound.send(frame).await;
         }
     };
     let last = tokio::select! {

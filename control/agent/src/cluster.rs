@@ -85,7 +85,7 @@ pub struct LeadSession {
 /// The state loaded from disk at startup.
 #[derive(Clone, Debug, Default)]
 pub struct RestoredState {
-    pub charge: LeadSession,
+    pub lead_session: LeadSession,
     pub tables: BTreeMap<String, Table>,
     pub known: BTreeMap<String, LastNodeState>,
     pub ledger: Ledger,
@@ -119,9 +119,9 @@ pub struct Cluster {
     pub lead_connections: u32,
     pub external_ips: ExternalIps,
     pub relays: Relays,
-    charge: LeadSession,
-    /// True if the stored `charge` is out of date.
-    is_charge_unsaved: bool,
+    lead_session: LeadSession,
+    /// True if the stored `lead_session` is out of date.
+    is_session_unsaved: bool,
     orders: Option<Orders>,
     /// Instances whose `Run` changed since the driver last received it.
     renewed: BTreeSet<InstanceId>,
@@ -172,11 +172,13 @@ impl Cluster {
             node.unready = kept.away.remove(name);
             nodes.insert(name.clone(), node);
         }
-        let orders = kept.charge.orders.as_ref().map(by_id);
-        kept.ledger.verdicts.extend(kept.charge.verdicts.clone());
+        let orders = kept.lead_session.orders.as_ref().map(by_id);
+        kept.ledger
+            .verdicts
+            .extend(kept.lead_session.verdicts.clone());
         // Stops that were pending before the restart still come first.
-        if !kept.charge.cut_off {
-            kept.charge.contact = Contact::Settled;
+        if !kept.lead_session.cut_off {
+            kept.lead_session.contact = Contact::Settled;
         }
         let mut tables = NodeTables::default();
         tables.accept(kept.tables);
@@ -206,8 +208,8 @@ impl Cluster {
             external_ips: ExternalIps::new(),
             relays: Relays::default(),
             orders,
-            charge: kept.charge,
-            is_charge_unsaved: false,
+            lead_session: kept.lead_session,
+            is_session_unsaved: false,
             tables,
             ledger: kept.ledger,
             seen: BTreeMap::new(),
@@ -274,15 +276,15 @@ impl Cluster {
 
     /// A lead's welcome to the hello that was sent at `sent`.
     pub fn welcomed(&mut self, welcome: Welcome, sent: Instant) {
-        let before = self.charge.session.replace(welcome.session);
-        self.charge.cut_off |= before.is_some_and(|before| before != welcome.session);
-        self.is_charge_unsaved = true;
+        let before = self.lead_session.session.replace(welcome.session);
+        self.lead_session.cut_off |= before.is_some_and(|before| before != welcome.session);
+        self.is_session_unsaved = true;
         self.restore_at = None;
         self.hurried.clear();
         self.relays.welcomed(welcome.relays);
-        self.charge.lease = Some(welcome.lease());
+        self.lead_session.lease = Some(welcome.lease());
         self.lease_ends = self.lease_ends.max(Some(sent + welcome.lease()));
-        self.charge.contact = match welcome.orders_stand {
+        self.lead_session.contact = match welcome.orders_stand {
             true => Contact::StopsFirst,
             false => Contact::AwaitsOrders,
         };
@@ -312,7 +314,7 @@ impl Cluster {
     pub fn lease(&self, now: Instant) -> Lease {
         let away = self.nodes.iter().filter_map(|(name, node)| {
             let since = node.away_since(now)?;
-            Some((name.clone(), since + self.charge.lease?))
+            Some((name.clone(), since + self.lead_session.lease?))
         });
         Lease {
             ends: self.lease_ends,
@@ -329,24 +331,28 @@ impl Cluster {
     /// The leads have a session or a term that this agent's state lacks, so its orders are outdated. Within a lease they admit
     /// it, or it steps down.
     pub fn outdated(&mut self, now: Instant) {
-        let until = now + RESTORE_DELAY + self.charge.lease.unwrap_or_default();
+        let until = now + RESTORE_DELAY + self.lead_session.lease.unwrap_or_default();
         self.restore_at = self.restore_at.and(Some(until));
     }
 
     /// The lead stream broke. The agent continues with its last orders and tables.
     pub fn parted(&mut self) {
         // Only a cluster that was lost has replaced instances. In another, a slow stop must not delay a failover.
-        if !self.charge.cut_off {
-            self.charge.contact = Contact::Settled;
+        if !self.lead_session.cut_off {
+            self.lead_session.contact = Contact::Settled;
         }
     }
 
     /// Accepts orders; returns `false` if they are stale.
     pub fn ordered(&mut self, assignments: Assignments, now: Instant) -> bool {
-        if self.charge.contact == Contact::AwaitsOrders {
-            self.charge.contact = Contact::StopsFirst;
+        if self.lead_session.contact == Contact::AwaitsOrders {
+            self.lead_session.contact = Contact::StopsFirst;
         }
-        let have = self.charge.orders.as_ref().map(|orders| orders.revision);
+        let have = self
+            .lead_session
+            .orders
+            .as_ref()
+            .map(|orders| orders.revision);
         if have.is_some_and(|have| assignments.revision < have) {
             return false;
         }
@@ -366,9 +372,9 @@ impl Cluster {
             }
         }
         self.orders = Some(orders);
-        self.charge.orders = Some(assignments);
-        self.charge.verdicts.clone_from(&self.ledger.verdicts);
-        self.is_charge_unsaved = true;
+        self.lead_session.orders = Some(assignments);
+        self.lead_session.verdicts.clone_from(&self.ledger.verdicts);
+        self.is_session_unsaved = true;
         self.tables.invalidate();
         self.expect_unheard(now);
         true
@@ -376,17 +382,17 @@ impl Cluster {
 
     /// Keeps or drops the record of an application.
     pub fn keep_record(&mut self, app: AppName, record: Option<SealedRecord>) {
-        let records = Arc::make_mut(&mut self.charge.records);
+        let records = Arc::make_mut(&mut self.lead_session.records);
         match record {
             Some(record) => records.insert(app, record),
             None => records.remove(&app),
         };
-        self.is_charge_unsaved = true;
+        self.is_session_unsaved = true;
     }
 
     /// Clears the state of nodes whose certificate the orders revoke, and returns their names.
     pub fn shut_out(&mut self, now: Instant) -> Vec<String> {
-        let Some(orders) = &self.charge.orders else {
+        let Some(orders) = &self.lead_session.orders else {
             return Vec::new();
         };
         let mut gone = Vec::new();
@@ -400,14 +406,14 @@ impl Cluster {
     }
 
     #[must_use]
-    pub fn charge(&self) -> &LeadSession {
-        &self.charge
+    pub fn lead_session(&self) -> &LeadSession {
+        &self.lead_session
     }
 
     /// The session, if it has changed since the last call. Call after [`Cluster::step`], so that a refused order is never
     /// stored with its secrets.
-    pub fn take_unsaved_charge(&mut self) -> Option<&LeadSession> {
-        std::mem::take(&mut self.is_charge_unsaved).then_some(&self.charge)
+    pub fn take_unsaved_session(&mut self) -> Option<&LeadSession> {
+        std::mem::take(&mut self.is_session_unsaved).then_some(&self.lead_session)
     }
 
     /// Strips the orders of instances that were given up or have completed.
@@ -422,11 +428,15 @@ impl Cluster {
             }
             _ => false,
         };
-        let stored = self.charge.orders.iter_mut().flat_map(|it| &mut it.list);
+        let stored = self
+            .lead_session
+            .orders
+            .iter_mut()
+            .flat_map(|it| &mut it.list);
         let indexed = self.orders.iter_mut().flat_map(Orders::values_mut);
         if stored.chain(indexed).map(strip).filter(|it| *it).count() > 0 {
-            self.charge.verdicts.clone_from(verdicts);
-            self.is_charge_unsaved = true;
+            self.lead_session.verdicts.clone_from(verdicts);
+            self.is_session_unsaved = true;
         }
     }
 
@@ -438,7 +448,11 @@ impl Cluster {
     /// The newest state of the Knowledge Base that the agent saw, (incarnation, log index).
     #[must_use]
     pub fn revision(&self) -> Option<(u64, u64)> {
-        let orders = self.charge.orders.as_ref().map(|orders| orders.revision);
+        let orders = self
+            .lead_session
+            .orders
+            .as_ref()
+            .map(|orders| orders.revision);
         let tables = self.tables.unamended().values().map(|table| table.revision);
         let newest = tables
             .map(|revision| (revision.incarnation, revision.index))
@@ -456,7 +470,11 @@ impl Cluster {
             strategy: self.strategy,
             roster: self.workers.roster(),
             unverified_worker: self.workers.unverified(),
-            node_orders: self.charge.orders.as_ref().map(|orders| &orders.nodes),
+            node_orders: self
+                .lead_session
+                .orders
+                .as_ref()
+                .map(|orders| &orders.nodes),
             has_scheduler: self.has_scheduler,
             silent_node: self.silent_node.as_deref(),
             ledger: &self.ledger,
@@ -464,12 +482,12 @@ impl Cluster {
             started: self.started,
             restore_at: self.restore_at,
             lease_ends: self.lease_ends,
-            lease: self.charge.lease,
+            lease: self.lead_session.lease,
             contact: match self.restore_at.is_some_and(|it| now < it) {
                 true => Contact::AwaitsOrders,
-                false => self.charge.contact,
+                false => self.lead_session.contact,
             },
-            cut_off: self.charge.cut_off,
+            cut_off: self.lead_session.cut_off,
             hurried: &self.hurried,
             now,
         }
@@ -477,7 +495,8 @@ impl Cluster {
 
     /// The statuses of the instances on all hosts.
     pub fn statuses(&mut self, driver: &dyn Driver, now: Instant) -> Statuses {
-        self.workers.expire(&mut self.nodes, self.charge.lease, now);
+        self.workers
+            .expire(&mut self.nodes, self.lead_session.lease, now);
         self.workers.merge(driver.statuses().borrow().clone())
     }
 
@@ -513,7 +532,7 @@ impl Cluster {
                 self.await_links(&mut report, now);
                 self.confirm_standbys(&mut report);
                 let state = known_state(&report, &statuses, &self.nodes);
-                self.tables.update(self.charge.orders.as_ref(), state);
+                self.tables.update(self.lead_session.orders.as_ref(), state);
                 for (node, (name, shown)) in self.nodes.values().zip(&mut report.nodes) {
                     let table = self.tables.get(name).map(|it| &**it);
                     let endpoint = node.known.endpoints.last().map(|it| it.addr6);
@@ -622,8 +641,8 @@ impl Cluster {
             None => false,
         };
         if settled {
-            self.charge.contact = Contact::Settled;
-            self.is_charge_unsaved |= std::mem::take(&mut self.charge.cut_off);
+            self.lead_session.contact = Contact::Settled;
+            self.is_session_unsaved |= std::mem::take(&mut self.lead_session.cut_off);
             self.hurried.clear();
         }
     }
@@ -636,7 +655,7 @@ impl Cluster {
                     true => self.workers.stop(id, *grace),
                     false => driver.stop(id, *grace),
                 }
-                if self.charge.cut_off {
+                if self.lead_session.cut_off {
                     self.hurried.insert(id.clone());
                 }
             }

@@ -384,7 +384,7 @@ driver:
     }
 
     #[test]
-    fn what_an_operator_accepts_is_everything_unless_it_says_so() {
+    fn an_operator_accepts_everything_by_default() {
         assert_eq!(parse(GOOD).unwrap().accepts, Policy::default());
         let some = "accepts: { namespaces: [shop], cpu: 500m, memory: 1Gi }\ndriver:";
         let some = parse(&GOOD.replace("driver:", some)).unwrap().accepts;

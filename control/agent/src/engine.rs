@@ -90,7 +90,7 @@ impl UrgentConditions {
 #[derive(Debug)]
 struct ConditionsPublisher {
     sender: watch::Sender<Conditions>,
-    told: Option<Instant>,
+    published_at: Option<Instant>,
     repeat: Duration,
 }
 
@@ -98,7 +98,7 @@ impl ConditionsPublisher {
     fn new(sender: watch::Sender<Conditions>) -> Self {
         Self {
             sender,
-            told: None,
+            published_at: None,
             repeat: REPEAT,
         }
     }
@@ -108,13 +108,13 @@ impl ConditionsPublisher {
         self.repeat = CONDITIONS;
     }
 
-    fn tell(&mut self, conditions: Conditions, now: Instant) {
+    fn send_conditions(&mut self, conditions: Conditions, now: Instant) {
         let again = self
-            .told
-            .is_none_or(|told| now.saturating_duration_since(told) >= self.repeat);
+            .published_at
+            .is_none_or(|published_at| now.saturating_duration_since(published_at) >= self.repeat);
         if again || *self.sender.borrow() != conditions {
             self.sender.send_replace(conditions);
-            (self.told, self.repeat) = (Some(now), REPEAT);
+            (self.published_at, self.repeat) = (Some(now), REPEAT);
         }
     }
 }
@@ -162,7 +162,7 @@ impl Engine {
         let (_, mut slept) = clock();
         let mut stored = self.store.stored_starts();
         let mut workers = WorkerStreams::new(&self.cluster);
-        if let Some(orders) = &self.cluster.charge().orders {
+        if let Some(orders) = &self.cluster.lead_session().orders {
             self.driver.publish(&orders.published);
         }
         self.shut_out(&mut streams, now());
@@ -193,8 +193,8 @@ impl Engine {
             for id in workers.set_suspects(suspects) {
                 self.driver.probe_early(&id);
             }
-            if let Some(charge) = self.cluster.take_unsaved_charge() {
-                self.store.keep_charge(charge);
+            if let Some(lead_session) = self.cluster.take_unsaved_session() {
+                self.store.keep_session(lead_session);
                 workers.invalidate();
             }
             self.keep_ledger(&mut ledger);
@@ -202,8 +202,8 @@ impl Engine {
             // A hello needs these before there is a report: without its session an agent counts as a second one.
             self.outbox.send_if_modified(|outbox| {
                 outbox.revision = self.cluster.revision();
-                outbox.session = self.cluster.charge().session;
-                outbox.records = self.cluster.charge().records.clone();
+                outbox.session = self.cluster.lead_session().session;
+                outbox.records = self.cluster.lead_session().records.clone();
                 false
             });
             let own = latest(&mut observed.volumes);
@@ -233,10 +233,10 @@ impl Engine {
                 () = wake => {}
                 _ = looks.tick() => {
                     self.cluster.measure(&*self.driver, weft_agent_driver::lease::now());
-                    self.tell(&mut leads, &mut streams);
+                    self.send_conditions(&mut leads, &mut streams);
                 }
                 _ = usages.tick() => self.publish_usage(),
-                () = urgent.wait() => self.tell(&mut leads, &mut streams),
+                () = urgent.wait() => self.send_conditions(&mut leads, &mut streams),
                 Some(event) = observed.recv() => match event {
                     DriverEvent::Changed | DriverEvent::Exports(None) => {}
                     DriverEvent::ExternalIps(ips) => self.cluster.external_ips = ips,
@@ -306,14 +306,18 @@ impl Engine {
     }
 
     /// Publishes conditions to leads and nodes.
-    fn tell(&self, leads: &mut ConditionsPublisher, streams: &mut BTreeMap<String, ToNode>) {
+    fn send_conditions(
+        &self,
+        leads: &mut ConditionsPublisher,
+        streams: &mut BTreeMap<String, ToNode>,
+    ) {
         let now = now();
         let own = self.cluster.own_conditions(now);
         for (node, stream) in streams {
             let conditions = self.cluster.conditions(node, &own, now);
-            stream.conditions.tell(conditions, now);
+            stream.conditions.send_conditions(conditions, now);
         }
-        leads.tell(own, now);
+        leads.send_conditions(own, now);
     }
 
     fn take(
@@ -405,7 +409,7 @@ impl Engine {
                 // The node may have connected just before its revocation arrived.
                 self.shut_out(streams, now);
             }
-            Event::Said {
+            Event::NodeMessage {
                 node,
                 message: FromNode::Table(table),
                 ..
@@ -414,14 +418,14 @@ impl Engine {
                     self.cluster.tables.recover(node, *table);
                 }
             }
-            Event::Said {
+            Event::NodeMessage {
                 node,
                 stream,
                 message,
             } => {
                 if let Some(state) = self.cluster.nodes.get_mut(&node) {
                     let before = state.known.clone();
-                    state.said(stream, message, now);
+                    state.handle_message(stream, message, now);
                     if state.known != before {
                         self.store.keep_known(&node, &state.known);
                     }
@@ -433,11 +437,13 @@ impl Engine {
                 hello,
                 senders,
             } => workers.connected(&mut self.cluster, (node, stream, *hello), senders, now),
-            Event::WorkerSaid {
+            Event::WorkerMessage {
                 node,
                 stream,
                 message,
-            } => self.cluster.worker_said((&node, stream, message), now),
+            } => self
+                .cluster
+                .handle_worker_message((&node, stream, message), now),
             Event::WorkerBroke { node, stream } => {
                 if self.cluster.worker_broke(&node, stream, now) {
                     tracing::warn!(

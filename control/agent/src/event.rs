@@ -75,7 +75,7 @@ pub enum Event {
         tables: TableSender,
         conditions: watch::Sender<Conditions>,
     },
-    Said {
+    NodeMessage {
         node: String,
         stream: u64,
         message: FromNode,
@@ -92,7 +92,7 @@ pub enum Event {
         hello: Box<worker::Hello>,
         senders: WorkerSenders,
     },
-    WorkerSaid {
+    WorkerMessage {
         node: String,
         stream: u64,
         message: FromWorker,

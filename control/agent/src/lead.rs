@@ -370,7 +370,7 @@ impl LeadClient {
             REPORT_AT_LEAST,
         );
         alive.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut telling = ReportEncoder::default();
+        let mut encoder = ReportEncoder::default();
         let mut has_new_facts = false;
         let mut declaration = None;
         let (mut volumes, mut sent_volumes): (VolumeList, VolumeList) = (None, None);
@@ -498,11 +498,11 @@ impl LeadClient {
                     volumes = outbox.volumes;
                     has_new_usage |= usage.as_ref().map(Arc::as_ptr) != outbox.usage.as_ref().map(Arc::as_ptr);
                     usage = outbox.usage;
-                    if let Some(report) = outbox.report.filter(|newest| !telling.knows(newest)) {
-                        let (message, told) = telling.next(report, now());
+                    if let Some(report) = outbox.report.filter(|newest| !encoder.knows(newest)) {
+                        let (message, encoded) = encoder.next(report, now());
                         // A full queue means a slow lead. The next report or reminder covers this one.
                         if stream.sender.try_send(message).is_ok() {
-                            telling.said(told);
+                            encoder.mark_sent(encoded);
                         } else {
                             remind.reset_after(lease / 3);
                         }

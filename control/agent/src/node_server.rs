@@ -276,10 +276,10 @@ fn pods_of(
 ) -> impl Stream<Item = Result<ToNode, Status>> + Send {
     let own =
         WatchStream::new(pods).filter_map(move |pods| std::future::ready(pods.get(&node).cloned()));
-    let mut told = None;
+    let mut last_sent = None;
     let changed = own.filter(move |pods| {
-        let is_new = told.as_ref() != Some(pods);
-        told = Some(pods.clone());
+        let is_new = last_sent.as_ref() != Some(pods);
+        last_sent = Some(pods.clone());
         std::future::ready(is_new)
     });
     changed.map(|pods| Ok(ToNode::Pods(pods)))
@@ -361,7 +361,7 @@ async fn listen(
         )
         .await;
         let event = match message {
-            Ok(Some(message)) => Event::Said {
+            Ok(Some(message)) => Event::NodeMessage {
                 node: node.clone(),
                 stream,
                 message,

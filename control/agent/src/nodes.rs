@@ -265,7 +265,7 @@ impl Node {
     }
 
     /// Handles a message; returns `false` if `stream` is superseded.
-    pub fn said(&mut self, stream: u64, message: FromNode, now: Instant) -> bool {
+    pub fn handle_message(&mut self, stream: u64, message: FromNode, now: Instant) -> bool {
         match &mut self.link {
             Link::Up {
                 stream: current,
@@ -505,7 +505,7 @@ mod tests {
         let applied = FromNode::Applied {
             revision: revision(4),
         };
-        assert!(node.said(1, applied, now));
+        assert!(node.handle_message(1, applied, now));
         assert_eq!(node.standing(now), NodeAvailability::Ready);
     }
 
@@ -521,7 +521,7 @@ mod tests {
             candidates: (1..100).map(at).collect(),
             ..Measured::default()
         };
-        node.said(1, FromNode::Measured(measured), now);
+        node.handle_message(1, FromNode::Measured(measured), now);
         node.connected(2, hello(None), now);
         let addresses = node.candidates(7, &external).unwrap().addresses;
         assert_eq!(addresses[..4], [3, 1, 2, 4].map(at));
@@ -532,7 +532,7 @@ mod tests {
             tunnel_port: 51_901,
             ..hello(None)
         };
-        node.said(2, FromNode::Hello(renewed), now);
+        node.handle_message(2, FromNode::Hello(renewed), now);
         let want = NodeCandidates {
             node: 7,
             public_key: "next".to_owned(),
@@ -551,7 +551,7 @@ mod tests {
         let mut node = Node::new(Requests::default(), LastNodeState::default(), start);
         node.connected(1, hello(Some(4)), start);
         let later = start + Duration::from_secs(2);
-        assert!(node.said(1, measured(), later));
+        assert!(node.handle_message(1, measured(), later));
         assert_eq!(node.standing(start + SILENCE), NodeAvailability::Ready);
         assert_eq!(node.deadline(), Some(later + SILENCE));
         assert_eq!(
@@ -569,7 +569,7 @@ mod tests {
         node.connected(1, hello(Some(4)), now);
         node.connected(2, hello(Some(5)), now);
         assert!(!node.broke(1, now));
-        assert!(!node.said(1, measured(), now));
+        assert!(!node.handle_message(1, measured(), now));
         assert_eq!(node.standing(now), NodeAvailability::Ready);
         assert!(node.broke(2, now));
     }
@@ -641,7 +641,7 @@ mod tests {
         assert_eq!(node.standing(awake), NodeAvailability::Ready);
         assert_eq!(node.deadline(), Some(start + hour + SILENCE));
         // It spoke before this was noticed.
-        assert!(node.said(1, measured(), awake));
+        assert!(node.handle_message(1, measured(), awake));
         node.slept(hour, awake);
         assert_eq!(node.deadline(), Some(awake + SILENCE));
     }
@@ -663,7 +663,7 @@ mod tests {
             }),
         };
         let endpoints = vec![of(3, 1), of(7, 1), of(8, 2)];
-        assert!(node.said(1, FromNode::Endpoints { endpoints }, now));
+        assert!(node.handle_message(1, FromNode::Endpoints { endpoints }, now));
         let id = instance_id(of(3, 1).instance.as_ref().unwrap());
         assert_eq!(node.endpoint(&id).unwrap().addr6, of(7, 1).addr6);
     }
@@ -685,14 +685,14 @@ mod tests {
             addr4: None,
             instance: Some(id.clone()),
         }];
-        assert!(node.said(1, FromNode::Endpoints { endpoints }, now));
+        assert!(node.handle_message(1, FromNode::Endpoints { endpoints }, now));
         assert!(node.broke(1, now));
         node.connected(2, hello(None), now);
         assert!(node.endpoint(&instance_id(&id)).is_some());
         let none = FromNode::Endpoints {
             endpoints: Vec::new(),
         };
-        assert!(node.said(2, none, now));
+        assert!(node.handle_message(2, none, now));
         assert!(node.endpoint(&instance_id(&id)).is_none());
     }
 }

@@ -234,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_operator_does_not_take_is_refused_with_the_values() {
+    fn an_instance_outside_the_operators_policy_is_refused_with_the_values() {
         let id = |service: &str| InstanceId {
             service: service.to_owned(),
             instance: 0,

@@ -33,11 +33,11 @@ pub fn report(view: &View<'_>) -> Report {
         let status = view.statuses.get(id);
         instances.push(match &order.want {
             Want::Stop => match status.is_none().then(|| view.awaited_node(order)).flatten() {
-                Some(reason) => told(id, String::new(), Phase::NotReady, &reason),
+                Some(reason) => instance_report(id, String::new(), Phase::NotReady, &reason),
                 None => stopping(view, id, status),
             },
             Want::Run(run) if run.has_completed && status.is_none() => {
-                told(id, String::new(), Phase::Completed, "its logs are gone")
+                instance_report(id, String::new(), Phase::Completed, "its logs are gone")
             }
             Want::Run(run) => {
                 let mut report = running(view, id, status);
@@ -163,12 +163,12 @@ fn stopping(view: &View<'_>, id: &InstanceId, status: Option<&Status>) -> Instan
     let node = status.map(|status| status.node.clone()).unwrap_or_default();
     let done = status.is_some_and(|status| matches!(status.state, State::Gone | State::Refused));
     if done {
-        told(id, node, Phase::Stopped, "")
+        instance_report(id, node, Phase::Stopped, "")
     } else {
         // With its endpoint it keeps its connections through the grace period.
         InstanceReport {
             endpoint: status.and_then(|status| endpoint(view, id, status)),
-            ..told(id, node, Phase::NotReady, "it is being stopped")
+            ..instance_report(id, node, Phase::NotReady, "it is being stopped")
         }
     }
 }
@@ -177,16 +177,18 @@ fn running(view: &View<'_>, id: &InstanceId, status: Option<&Status>) -> Instanc
     let node = status.map(|status| status.node.clone()).unwrap_or_default();
     let left = status.is_some_and(|status| !matches!(status.state, State::Gone | State::Refused));
     match view.ledger.verdicts.get(id) {
-        Some(_) if left => return told(id, node, Phase::NotReady, "it is being stopped"),
-        Some(Verdict::Refused(reason)) => return told(id, node, Phase::Refused, reason),
+        Some(_) if left => {
+            return instance_report(id, node, Phase::NotReady, "it is being stopped");
+        }
+        Some(Verdict::Refused(reason)) => return instance_report(id, node, Phase::Refused, reason),
         Some(Verdict::Fenced) => {
             let reason = "the lease ended and it has one writer";
-            return told(id, node, Phase::Stopped, reason);
+            return instance_report(id, node, Phase::Stopped, reason);
         }
         None => {}
     }
     let Some(status) = status else {
-        return told(id, node, Phase::Starting, "it waits for a node");
+        return instance_report(id, node, Phase::Starting, "it waits for a node");
     };
     let reason = status.reason.as_str();
     match status.state {
@@ -194,9 +196,9 @@ fn running(view: &View<'_>, id: &InstanceId, status: Option<&Status>) -> Instanc
         State::Starting => InstanceReport {
             endpoint: endpoint(view, id, status).filter(|_| status.life > 0),
             node_wait: status.node_wait,
-            ..told(id, node, Phase::Starting, reason)
+            ..instance_report(id, node, Phase::Starting, reason)
         },
-        State::Stopping | State::Gone if is_asked(view, id) => told(
+        State::Stopping | State::Gone if is_asked(view, id) => instance_report(
             id,
             String::new(),
             Phase::Starting,
@@ -204,29 +206,29 @@ fn running(view: &View<'_>, id: &InstanceId, status: Option<&Status>) -> Instanc
         ),
         State::Refused if is_asked(view, id) && !view.roster.workers.is_empty() => {
             let reason = format!("it waits for another node, since {node} refused it: {reason}");
-            told(id, String::new(), Phase::Starting, &reason)
+            instance_report(id, String::new(), Phase::Starting, &reason)
         }
-        State::Stopping => told(id, node, Phase::NotReady, "it is being stopped"),
-        State::Gone => told(id, node, Phase::Stopped, ""),
-        State::Refused => told(id, node, Phase::Refused, reason),
+        State::Stopping => instance_report(id, node, Phase::NotReady, "it is being stopped"),
+        State::Gone => instance_report(id, node, Phase::Stopped, ""),
+        State::Refused => instance_report(id, node, Phase::Refused, reason),
         State::Completed(code) => InstanceReport {
             exit_code: Some(code),
-            ..told(id, node, Phase::Completed, reason)
+            ..instance_report(id, node, Phase::Completed, reason)
         },
         State::Silent | State::Restarting => InstanceReport {
             endpoint: endpoint(view, id, status),
-            ..told(id, node, Phase::NotReady, reason)
+            ..instance_report(id, node, Phase::NotReady, reason)
         },
         State::Serving => match endpoint(view, id, status) {
-            None => told(id, node, Phase::Starting, ENDPOINT_UNKNOWN),
+            None => instance_report(id, node, Phase::Starting, ENDPOINT_UNKNOWN),
             endpoint if view.serves(id, status) => InstanceReport {
                 endpoint,
                 is_listening: status.is_listening,
-                ..told(id, node, Phase::Ready, ready_note(status))
+                ..instance_report(id, node, Phase::Ready, ready_note(status))
             },
             endpoint => InstanceReport {
                 endpoint,
-                ..told(
+                ..instance_report(
                     id,
                     node,
                     Phase::NotReady,
@@ -257,7 +259,7 @@ fn endpoint(view: &View<'_>, id: &InstanceId, status: &Status) -> Option<Endpoin
     Some(EndpointFact { addr4, ..endpoint })
 }
 
-fn told(id: &InstanceId, node: String, phase: Phase, reason: &str) -> InstanceReport {
+fn instance_report(id: &InstanceId, node: String, phase: Phase, reason: &str) -> InstanceReport {
     InstanceReport::new(id.clone(), &node, phase, reason)
 }
 

@@ -35,13 +35,13 @@ use crate::{
 pub(crate) mod config_map;
 
 const ROSTER: &str = "workers.json";
-const CHARGE: &str = "charge.json";
+const LEAD_SESSION: &str = "charge.json";
 const LEDGER: &str = "ledger.json";
 /// The content of a file that counts as missing.
 const NOTHING: &[u8] = b"null";
 pub(crate) const WORKER: &str = "worker.json";
 /// The files with orders, which hold the values of secrets. No copy of them is kept.
-const WITH_SECRETS: [&str; 2] = [CHARGE, WORKER];
+const WITH_SECRETS: [&str; 2] = [LEAD_SESSION, WORKER];
 /// The folders of a state directory for a host's other role: an agent's as a worker, and a worker's terms as the agent.
 pub(crate) const AS_WORKER: &str = "worker";
 pub(crate) const AS_AGENT: &str = "agent";
@@ -256,7 +256,7 @@ pub struct Store(Option<StoreQueues>, watch::Sender<u64>);
 
 #[derive(Debug)]
 struct StoreQueues {
-    shelf: Arc<dyn StateStorage>,
+    storage: Arc<dyn StateStorage>,
     writes: mpsc::UnboundedSender<File>,
     leases: mpsc::UnboundedSender<File>,
     /// The newest roster, with its number of starts.
@@ -269,7 +269,7 @@ type File = (String, Vec<u8>);
 /// Writes what the [`Store`] was given.
 #[derive(Debug)]
 pub struct Writer {
-    shelf: Option<Arc<dyn StateStorage>>,
+    storage: Option<Arc<dyn StateStorage>>,
     writes: mpsc::UnboundedReceiver<File>,
     leases: mpsc::UnboundedReceiver<File>,
     roster: watch::Receiver<(Vec<u8>, u64)>,
@@ -277,70 +277,70 @@ pub struct Writer {
 }
 
 impl Store {
-    /// Opens `shelf` for the agent `owner`; `None` keeps nothing.
+    /// Opens `storage` for the agent `owner`; `None` keeps nothing.
     ///
     /// # Errors
     /// If a file on it cannot be used, or it belongs to another agent.
     pub fn open(
-        shelf: Option<Arc<dyn StateStorage>>,
+        storage: Option<Arc<dyn StateStorage>>,
         owner: &str,
         now: Instant,
     ) -> Result<(Self, Writer, RestoredState), StoreError> {
         let (write, writes) = mpsc::unbounded_channel();
         let (renew, leases) = mpsc::unbounded_channel();
         let mut kept = RestoredState::default();
-        if let Some(shelf) = shelf.as_deref() {
+        if let Some(storage) = storage.as_deref() {
             // Listed first, which makes the folders.
-            let tables = load_all(shelf, "tables")?;
-            let known = load_all(shelf, "nodes")?;
-            claim(shelf, owner)?;
-            shelf.remove_stale_copies();
-            let lease = shelf.read(lease::FILE);
-            let lease = lease.map_err(|source| at(shelf, lease::FILE, source))?;
+            let tables = load_all(storage, "tables")?;
+            let known = load_all(storage, "nodes")?;
+            claim(storage, owner)?;
+            storage.remove_stale_copies();
+            let lease = storage.read(lease::FILE);
+            let lease = lease.map_err(|source| at(storage, lease::FILE, source))?;
             // The lease is not synced, so a power cut may corrupt it; a reboot invalidates it anyway.
             let lease = lease.and_then(|bytes| serde_json::from_slice::<LeaseRecord>(&bytes).ok());
-            let lease = lease.zip(shelf.boot_clock());
+            let lease = lease.zip(storage.boot_clock());
             let is_damaged = [
-                is_damaged::<LeadSession>(shelf, CHARGE),
-                is_damaged::<Ledger>(shelf, LEDGER),
-                is_damaged::<Roster>(shelf, ROSTER),
+                is_damaged::<LeadSession>(storage, LEAD_SESSION),
+                is_damaged::<Ledger>(storage, LEDGER),
+                is_damaged::<Roster>(storage, ROSTER),
             ];
             if is_damaged.contains(&true) {
                 // First, or a crash would leave the orders without the others.
                 if !is_damaged[0] {
-                    save(shelf, CHARGE, &())?;
+                    save(storage, LEAD_SESSION, &())?;
                 }
-                load::<LeadSession>(shelf, CHARGE)?;
-                load::<Ledger>(shelf, LEDGER)?;
-                load::<Roster>(shelf, ROSTER)?;
-                forget_orders(shelf)?;
+                load::<LeadSession>(storage, LEAD_SESSION)?;
+                load::<Ledger>(storage, LEDGER)?;
+                load::<Roster>(storage, ROSTER)?;
+                forget_orders(storage)?;
             }
-            let charge: LeadSession = load(shelf, CHARGE)?.unwrap_or_default();
+            let lead_session: LeadSession = load(storage, LEAD_SESSION)?.unwrap_or_default();
             kept = RestoredState {
-                ledger: load(shelf, LEDGER)?.unwrap_or_default(),
-                roster: load(shelf, ROSTER)?.unwrap_or_default(),
+                ledger: load(storage, LEDGER)?.unwrap_or_default(),
+                roster: load(storage, ROSTER)?.unwrap_or_default(),
                 tables,
                 known,
                 lease_ends: lease
                     .as_ref()
                     .and_then(|(lease, clock)| lease.still_to_come(now, clock)),
                 away: lease
-                    .zip(charge.lease)
+                    .zip(lead_session.lease)
                     .map(|((lease, clock), length)| lease.away(length, now, &clock))
                     .unwrap_or_default(),
-                charge,
+                lead_session,
             };
         }
         let (rosters, roster) = watch::channel(Default::default());
         let stored = watch::Sender::new(kept.roster.starts);
-        let keeping = shelf.clone().map(|shelf| StoreQueues {
-            shelf,
+        let keeping = storage.clone().map(|storage| StoreQueues {
+            storage,
             writes: write,
             leases: renew,
             roster: rosters,
         });
         let writer = Writer {
-            shelf,
+            storage,
             writes,
             leases,
             roster,
@@ -354,17 +354,17 @@ impl Store {
     /// # Errors
     /// If the file cannot be read or written.
     pub fn worker_state(
-        shelf: &dyn StateStorage,
+        storage: &dyn StateStorage,
         new_id: impl FnOnce() -> String,
     ) -> Result<WorkerState, StoreError> {
-        if let Some(state) = load(shelf, WORKER)? {
+        if let Some(state) = load(storage, WORKER)? {
             return Ok(state);
         }
         let state = WorkerState {
             id: new_id(),
             ..WorkerState::default()
         };
-        save(shelf, WORKER, &state)?;
+        save(storage, WORKER, &state)?;
         Ok(state)
     }
 
@@ -385,8 +385,8 @@ impl Store {
         self.1.subscribe()
     }
 
-    pub fn keep_charge(&self, charge: &LeadSession) {
-        self.put(CHARGE, charge);
+    pub fn keep_session(&self, lead_session: &LeadSession) {
+        self.put(LEAD_SESSION, lead_session);
     }
 
     pub fn keep_ledger(&self, ledger: &Ledger) {
@@ -406,7 +406,7 @@ impl Store {
             return;
         };
         // Read the boot clock first, so that a delay can only shorten the lease.
-        let clock = keeping.shelf.boot_clock();
+        let clock = keeping.storage.boot_clock();
         let written = clock.and_then(|clock| LeaseRecord::new(lease, now(), clock));
         if let Some(written) = written {
             let write = (lease::FILE.to_owned(), encode(&written));
@@ -426,11 +426,11 @@ impl Store {
 impl Writer {
     /// Writes until the store is dropped.
     pub async fn run(self) {
-        if let Some(shelf) = self.shelf {
+        if let Some(storage) = self.storage {
             tokio::join!(
-                write(&shelf, self.writes),
-                write(&shelf, self.leases),
-                write_roster(&shelf, self.roster, self.stored),
+                write(&storage, self.writes),
+                write(&storage, self.leases),
+                write_roster(&storage, self.roster, self.stored),
             );
         }
     }
@@ -438,21 +438,21 @@ impl Writer {
 
 /// Writes the newest roster until that succeeds, and acknowledges it.
 async fn write_roster(
-    shelf: &Arc<dyn StateStorage>,
+    storage: &Arc<dyn StateStorage>,
     mut roster: watch::Receiver<(Vec<u8>, u64)>,
     stored: watch::Sender<u64>,
 ) {
     while roster.changed().await.is_ok() {
         let (bytes, starts) = roster.borrow_and_update().clone();
-        let (disk, (done, mut outcome)) = (shelf.clone(), tokio::sync::oneshot::channel());
+        let (disk, (done, mut outcome)) = (storage.clone(), tokio::sync::oneshot::channel());
         let work = move || _ = done.send(disk.replace(ROSTER, &bytes).and_then(|()| disk.sync()));
-        shelf.run(Box::new(work)).await;
+        storage.run(Box::new(work)).await;
         match outcome.try_recv() {
             Ok(Ok(())) => weft_agent_driver::update(&stored, starts),
             // The store is dropped when nobody listens.
             Ok(Err(error)) if !stored.is_closed() => {
                 tracing::error!(
-                    %shelf,
+                    %storage,
                     %error,
                     help = "free space in the agent's state directory, or repair its disk",
                     "failed to save the agent's list of worker nodes: no instance starts on them until a retry succeeds"
@@ -466,20 +466,20 @@ async fn write_roster(
 }
 
 /// Writes queued files, skipping all but the newest version of each.
-async fn write(shelf: &Arc<dyn StateStorage>, mut writes: mpsc::UnboundedReceiver<File>) {
+async fn write(storage: &Arc<dyn StateStorage>, mut writes: mpsc::UnboundedReceiver<File>) {
     let mut waiting = BTreeMap::new();
     while let Some((name, bytes)) = writes.recv().await {
         waiting.insert(name, bytes);
         while let Ok((name, bytes)) = writes.try_recv() {
             waiting.insert(name, bytes);
         }
-        let (batch, disk) = (std::mem::take(&mut waiting), shelf.clone());
-        let writing = shelf.run(Box::new(move || {
+        let (batch, disk) = (std::mem::take(&mut waiting), storage.clone());
+        let writing = storage.run(Box::new(move || {
             let has_state = batch.keys().any(|name| name != lease::FILE);
             for (name, bytes) in batch {
                 if let Err(error) = disk.replace(&name, &bytes) {
                     tracing::error!(
-                        shelf = %disk,
+                        storage = %disk,
                         name,
                         %error,
                         help = "free space in the state directory, or repair its disk; until then a restart goes by older state",
@@ -489,7 +489,7 @@ async fn write(shelf: &Arc<dyn StateStorage>, mut writes: mpsc::UnboundedReceive
             }
             if has_state && let Err(error) = disk.sync() {
                 tracing::error!(
-                    shelf = %disk,
+                    storage = %disk,
                     %error,
                     help = "free space in the state directory, or repair its disk; until then a reboot goes by older state",
                     "failed to flush the agent's state to storage"
@@ -501,31 +501,31 @@ async fn write(shelf: &Arc<dyn StateStorage>, mut writes: mpsc::UnboundedReceive
 }
 
 /// Claims the storage for `owner`; fails if another agent owns it.
-fn claim(shelf: &dyn StateStorage, owner: &str) -> Result<(), StoreError> {
+fn claim(storage: &dyn StateStorage, owner: &str) -> Result<(), StoreError> {
     const NAME: &str = "owner.json";
-    match load::<String>(shelf, NAME)? {
+    match load::<String>(storage, NAME)? {
         Some(found) if found != owner => Err(StoreError::Foreign {
-            path: shelf.to_string().into(),
+            path: storage.to_string().into(),
             found,
             own: owner.to_owned(),
         }),
         Some(_) => Ok(()),
         None => {
-            let written = shelf.replace(NAME, &encode(&owner));
-            written.map_err(|source| at(shelf, NAME, source))
+            let written = storage.replace(NAME, &encode(&owner));
+            written.map_err(|source| at(storage, NAME, source))
         }
     }
 }
 
-fn at(shelf: &dyn StateStorage, name: &str, source: io::Error) -> StoreError {
+fn at(storage: &dyn StateStorage, name: &str, source: io::Error) -> StoreError {
     StoreError::Io {
-        path: path(shelf, name),
+        path: path(storage, name),
         source,
     }
 }
 
-fn path(shelf: &dyn StateStorage, name: &str) -> PathBuf {
-    Path::new(&shelf.to_string()).join(name)
+fn path(storage: &dyn StateStorage, name: &str) -> PathBuf {
+    Path::new(&storage.to_string()).join(name)
 }
 
 fn encode(value: &impl Serialize) -> Vec<u8> {
@@ -534,14 +534,17 @@ fn encode(value: &impl Serialize) -> Vec<u8> {
 
 /// A damaged file counts as missing.
 pub(crate) fn load<T: DeserializeOwned>(
-    shelf: &dyn StateStorage,
+    storage: &dyn StateStorage,
     name: &str,
 ) -> Result<Option<T>, StoreError> {
-    let Some(bytes) = shelf.read(name).map_err(|source| at(shelf, name, source))? else {
+    let Some(bytes) = storage
+        .read(name)
+        .map_err(|source| at(storage, name, source))?
+    else {
         return Ok(None);
     };
     serde_json::from_slice(&bytes).or_else(|error| {
-        let (path, aside) = (path(shelf, name), format!("{name}.damaged"));
+        let (path, aside) = (path(storage, name), format!("{name}.damaged"));
         if WITH_SECRETS.contains(&name) {
             // The parser's message could quote a secret.
             let (line, column) = (error.line(), error.column());
@@ -561,31 +564,31 @@ pub(crate) fn load<T: DeserializeOwned>(
                 "a state file is damaged: it is set aside and rebuilt"
             );
             // The copy is for people, and a full disk must not stop the start.
-            let _ = shelf.replace(&aside, &bytes);
+            let _ = storage.replace(&aside, &bytes);
         }
-        let _ = shelf.replace(name, NOTHING);
+        let _ = storage.replace(name, NOTHING);
         Ok(None)
     })
 }
 
 /// Writes a file, and waits until it is on disk.
 pub(crate) fn save(
-    shelf: &dyn StateStorage,
+    storage: &dyn StateStorage,
     name: &str,
     value: &impl Serialize,
 ) -> Result<(), StoreError> {
-    let written = shelf.replace(name, &encode(value));
+    let written = storage.replace(name, &encode(value));
     written
-        .and_then(|()| shelf.sync())
-        .map_err(|source| at(shelf, name, source))
+        .and_then(|()| storage.sync())
+        .map_err(|source| at(storage, name, source))
 }
 
 /// Makes the agent start without its orders and records, as one that waits until it knows what runs.
-pub(crate) fn forget_orders(shelf: &dyn StateStorage) -> Result<(), StoreError> {
-    shelf.remove_stale_copies();
-    [CHARGE, LEDGER, ROSTER]
+pub(crate) fn forget_orders(storage: &dyn StateStorage) -> Result<(), StoreError> {
+    storage.remove_stale_copies();
+    [LEAD_SESSION, LEDGER, ROSTER]
         .iter()
-        .try_for_each(|name| save(shelf, name, &()))
+        .try_for_each(|name| save(storage, name, &()))
 }
 
 /// Drops the orders in a state directory that no process uses, in all its roles. Hosts keep their IDs.
@@ -598,7 +601,7 @@ pub fn forget_secrets(state: &Path) -> Result<(), StoreError> {
         run: state.to_owned(),
     };
     folder.remove_stale_copies();
-    if load::<LeadSession>(&folder, CHARGE)?.is_some() {
+    if load::<LeadSession>(&folder, LEAD_SESSION)?.is_some() {
         forget_orders(&folder)?;
     }
     if let Some(mut worker) = load::<WorkerState>(&folder, WORKER)?
@@ -615,19 +618,21 @@ pub fn forget_secrets(state: &Path) -> Result<(), StoreError> {
 }
 
 /// True if the stored lease has not ended.
-pub(crate) fn holds_lease(shelf: &dyn StateStorage) -> bool {
-    let bytes = shelf.read(lease::FILE).ok().flatten().unwrap_or_default();
+pub(crate) fn holds_lease(storage: &dyn StateStorage) -> bool {
+    let bytes = storage.read(lease::FILE).ok().flatten().unwrap_or_default();
     let lease = serde_json::from_slice::<LeaseRecord>(&bytes)
         .ok()
-        .zip(shelf.boot_clock());
+        .zip(storage.boot_clock());
     lease.is_some_and(|(lease, clock)| lease.still_to_come(now(), &clock).is_some())
 }
 
 /// The stored orders. Those that the agent has given up are stops.
-pub(crate) fn standing_orders(shelf: &dyn StateStorage) -> Result<Option<Assignments>, StoreError> {
-    let charge: LeadSession = load(shelf, CHARGE)?.unwrap_or_default();
-    let mut ledger: Ledger = load(shelf, LEDGER)?.unwrap_or_default();
-    ledger.verdicts.extend(charge.verdicts);
+pub(crate) fn standing_orders(
+    storage: &dyn StateStorage,
+) -> Result<Option<Assignments>, StoreError> {
+    let lead_session: LeadSession = load(storage, LEAD_SESSION)?.unwrap_or_default();
+    let mut ledger: Ledger = load(storage, LEDGER)?.unwrap_or_default();
+    ledger.verdicts.extend(lead_session.verdicts);
     let stand = |order: Assignment| match ledger.verdicts.contains_key(&order.id) {
         true => Assignment {
             want: Want::Stop,
@@ -635,15 +640,15 @@ pub(crate) fn standing_orders(shelf: &dyn StateStorage) -> Result<Option<Assignm
         },
         false => order,
     };
-    Ok(charge.orders.map(|it| Assignments {
+    Ok(lead_session.orders.map(|it| Assignments {
         list: it.list.into_iter().map(stand).collect(),
         ..it
     }))
 }
 
 /// True if the file is there and cannot be parsed.
-fn is_damaged<T: DeserializeOwned>(shelf: &dyn StateStorage, name: &str) -> bool {
-    shelf
+fn is_damaged<T: DeserializeOwned>(storage: &dyn StateStorage, name: &str) -> bool {
+    storage
         .read(name)
         .ok()
         .flatten()
@@ -651,14 +656,14 @@ fn is_damaged<T: DeserializeOwned>(shelf: &dyn StateStorage, name: &str) -> bool
 }
 
 fn load_all<T: DeserializeOwned>(
-    shelf: &dyn StateStorage,
+    storage: &dyn StateStorage,
     folder: &str,
 ) -> Result<BTreeMap<String, T>, StoreError> {
     let mut all = BTreeMap::new();
-    let names = shelf.list(folder);
-    for name in names.map_err(|source| at(shelf, folder, source))? {
+    let names = storage.list(folder);
+    for name in names.map_err(|source| at(storage, folder, source))? {
         if let Some(stem) = name.strip_suffix(".json") {
-            let value = load(shelf, &format!("{folder}/{name}"))?;
+            let value = load(storage, &format!("{folder}/{name}"))?;
             all.extend(value.map(|value| (stem.to_owned(), value)));
         }
     }

@@ -129,7 +129,8 @@ pub struct Opening {
     /// The cluster that runs the instance.
     pub cluster: String,
     pub instance: InstanceId,
-    pub wish: CallOperation,
+    #[serde(rename = "wish")]
+    pub operation: CallOperation,
 }
 
 /// One message of a call.
@@ -320,7 +321,7 @@ mod tests {
                 instance: 0,
                 epoch: 41,
             },
-            wish: CallOperation::Exec(ExecQuery {
+            operation: CallOperation::Exec(ExecQuery {
                 epoch: None,
                 command: vec!["sh".to_owned()],
                 terminal: Some((24, 80)),
@@ -358,7 +359,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_frame_is_refused_before_it_is_kept() {
+    fn a_malformed_frame_is_refused_before_it_is_buffered() {
         for bad in [
             &[99, 0, 0, 0, 0][..],
             &[1, 0, 16, 0, 1],

@@ -90,15 +90,15 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn who_says_nothing_or_too_little_is_let_go_and_who_began_is_not() {
-        for (said, is_let_go) in [(0, true), (FIRST - 1, true), (FIRST, false)] {
+        for (sent_bytes, is_let_go) in [(0, true), (FIRST - 1, true), (FIRST, false)] {
             let (mut peer, own) = duplex(64);
             let mut begun = PrefaceTimeout::new(own);
-            peer.write_all(&vec![b'x'; said]).await.unwrap();
-            begun.read_exact(&mut vec![0; said]).await.unwrap();
+            peer.write_all(&vec![b'x'; sent_bytes]).await.unwrap();
+            begun.read_exact(&mut vec![0; sent_bytes]).await.unwrap();
             let next = tokio::time::timeout(TIMEOUT * 10, begun.read_u8()).await;
             let let_go = next.map(|read| read.unwrap_err().kind());
             let want = is_let_go.then_some(io::ErrorKind::TimedOut);
-            assert_eq!(let_go.ok(), want, "{said} bytes");
+            assert_eq!(let_go.ok(), want, "{sent_bytes} bytes");
         }
     }
 }

@@ -183,7 +183,8 @@ pub struct Call {
     /// The lead's identifier for the call.
     pub number: String,
     pub instance: InstanceId,
-    pub wish: CallOperation,
+    #[serde(rename = "wish")]
+    pub operation: CallOperation,
 }
 
 /// The complete list of instances that the cluster must run or stop.

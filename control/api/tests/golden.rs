@@ -80,7 +80,7 @@ fn reached() -> ResumePoint {
 }
 
 #[test]
-fn what_an_agent_says_has_a_golden_file() {
+fn an_agents_messages_have_golden_files() {
     golden(
         "from_agent_hello",
         &FromAgent::Hello(Hello {
@@ -202,7 +202,7 @@ fn a_report_has_a_golden_file() {
 }
 
 #[test]
-fn what_a_lead_says_has_a_golden_file() {
+fn a_leads_messages_have_golden_files() {
     let welcome = Welcome {
         session: 7,
         lease_ms: 10_000,
@@ -215,11 +215,11 @@ fn what_a_lead_says_has_a_golden_file() {
     };
     golden("to_agent_welcome", &ToAgent::Welcome(welcome));
     golden("to_agent_conditions", &ToAgent::Conditions(conditions()));
-    let call = |wish| {
+    let call = |operation| {
         ToAgent::Call(Call {
             number: "5f3a".to_owned(),
             instance: id(41),
-            wish,
+            operation,
         })
     };
     let logs = LogsQuery {
@@ -336,7 +336,7 @@ fn what_a_lead_says_has_a_golden_file() {
 }
 
 #[test]
-fn what_is_said_to_join_and_to_renew_has_a_golden_file() {
+fn join_and_renewal_messages_have_golden_files() {
     let (request, chain) = ("a request".to_owned(), "a chain".to_owned());
     golden(
         "join_request",
@@ -372,7 +372,7 @@ fn what_is_said_to_join_and_to_renew_has_a_golden_file() {
 }
 
 #[test]
-fn what_a_watch_tells_has_a_golden_file() {
+fn watch_events_have_golden_files() {
     let key = "shop/bookinfo".to_owned();
     let item = Application {
         project: None,
@@ -418,11 +418,14 @@ fn golden_declarations() {
         "policies": ["closest"], "namespaces": ["bank"], "hosts": false,
         "pods": [{ "node": "n1", "endpoint": { "addr6": "fd00::1:0:2", "addr4": "10.16.0.2" }, "is_ready": true }],
     });
-    let said = json!([
+    let messages = json!([
         { "exports": { "services": { "shop/kubernetes/web": export }, "clients": { "shop": ["n1"] } } },
         { "goals": { "shop/site": { "version": "uid/2", "document": "{}" } } },
     ]);
-    golden::<Vec<FromAgent>>("from_agent_declared", &from_value(said).expect("messages"));
+    golden::<Vec<FromAgent>>(
+        "from_agent_declared",
+        &from_value(messages).expect("messages"),
+    );
     let answered = json!([
         { "addresses": {
             "bank/kubernetes/web": { "Err": "not shared" },
@@ -450,12 +453,12 @@ fn golden_worker_stream() {
         "capacity": Requests::default(), "host": { "arch": "arm64" }, "has_stale": false, "volumes": [],
         "instances": [{ "id": id(41), "attempt": 3, "fence_grace_ms": 5000, "status": status }],
     });
-    let said = json!([
+    let messages = json!([
         { "hello": { "version": "0.2.0", "id": "a1", "boot": "b2", "process": 7, "last_attempt": 3, "report": report } },
         { "renew": { "sequence": 1 } },
         { "usage": [[id(41), 250]] },
     ]);
-    golden::<Vec<FromWorker>>("from_worker", &from_value(said).expect("messages"));
+    golden::<Vec<FromWorker>>("from_worker", &from_value(messages).expect("messages"));
     let answered = json!([
         { "orders": { "instances": [
             { "id": id(40), "attempt": 2, "want": { "stop": { "grace_ms": 30000 } } },

@@ -58,19 +58,19 @@ pub(crate) fn attach(lab: &Lab, node: &str, name: &str) -> Result<(), LabError> 
             loop {
                 let mut command = Command::new(manifest.binaries.join("weft-cni"));
                 command.env_clear().envs(environment.iter().cloned());
-                let said = run(command, network.to_string().as_bytes())?;
-                if said["code"] != TRY_AGAIN || start.elapsed() > RETRY_TIMEOUT {
-                    return Ok(said);
+                let reply = run(command, network.to_string().as_bytes())?;
+                if reply["code"] != TRY_AGAIN || start.elapsed() > RETRY_TIMEOUT {
+                    return Ok(reply);
                 }
                 thread::sleep(RETRY_DELAY);
             }
         })
     });
-    let attached = attached.and_then(|said| match said.get("code") {
-        None => Ok(said),
+    let attached = attached.and_then(|reply| match reply.get("code") {
+        None => Ok(reply),
         Some(code) => Err(LabError::Failed {
             what: format!("weft-cni ADD, CNI code {code}"),
-            stderr: said["msg"].as_str().unwrap_or_default().to_owned(),
+            stderr: reply["msg"].as_str().unwrap_or_default().to_owned(),
         }),
     });
     match attached {

@@ -222,15 +222,18 @@ impl<'text> Check<'text> {
     }
 
     fn place_leads(&mut self, sites: &mut [Site], clusters: &[Cluster]) {
-        let wishes: Vec<_> = clusters.iter().map(|cluster| cluster.lead).collect();
-        let (wish, most) = match wishes.contains(&Some(true)) {
+        let preferences: Vec<_> = clusters.iter().map(|cluster| cluster.lead).collect();
+        let (preference, most) = match preferences.contains(&Some(true)) {
             true => (Some(true), usize::MAX),
             false => (None, 1),
         };
-        if !wishes.is_empty() && !wishes.contains(&wish) {
+        if !preferences.is_empty() && !preferences.contains(&preference) {
             self.refuse("clusters", "no site has a lead: give one `lead: true`");
         }
-        let chosen = sites.iter_mut().zip(wishes).filter(|it| it.1 == wish);
+        let chosen = sites
+            .iter_mut()
+            .zip(preferences)
+            .filter(|it| it.1 == preference);
         for (index, (site, _)) in chosen.take(most).enumerate() {
             site.lead = LEADS.get(index).map(|name| (*name).to_owned());
             if index == LEADS.len() {

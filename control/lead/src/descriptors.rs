@@ -69,7 +69,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_door_holds_what_the_limit_leaves() {
+    fn the_listener_gets_the_descriptors_that_the_limit_leaves() {
         for (limit, want) in [
             (0, None),
             (575, None),

@@ -77,9 +77,9 @@ pub async fn run(options: Options, shutdown: CancellationToken) -> Result<(), Le
         checked = check_first_start(&options) => checked?,
         () = shutdown.cancelled() => return Ok(()),
     }
-    let door = listen(options.listen)?;
+    let api = listen(options.listen)?;
     let listeners = Listeners {
-        door,
+        api,
         tokens: options.tokens.map(listen).transpose()?,
         metrics: options.metrics.map(listen).transpose()?,
         health: options.health.map(listen).transpose()?,
@@ -122,7 +122,7 @@ fn listen(address: SocketAddr) -> Result<TcpListener, LeadError> {
 #[derive(Debug)]
 pub struct Listeners {
     /// For users, agents and leads, by their certificates.
-    pub door: TcpListener,
+    pub api: TcpListener,
     /// For users by tokens.
     pub tokens: Option<TcpListener>,
     /// For scrapers.
@@ -150,7 +150,7 @@ pub async fn serve(options: Options, listeners: Listeners, stop: Stop) -> Result
         dir: options.credentials.clone(),
         source,
     };
-    let said = options.clone();
+    let own_options = options.clone();
     let credentials = Credentials::load(&options.credentials).map_err(bad_credentials)?;
     let mesh = check(&options, &credentials)?;
     let oidc = options.oidc.as_deref().map(Provider::load).transpose()?;
@@ -195,7 +195,7 @@ pub async fn serve(options: Options, listeners: Listeners, stop: Stop) -> Result
     };
     let running = tokio::select! {
         running = Running::start(settings, world, shutdown.clone()) => running.map_err(|error| {
-            LeadError::from(error).with(|| Replacement::new(&said, control_raft::members_in(storage)))
+            LeadError::from(error).with(|| Replacement::new(&own_options, control_raft::members_in(storage)))
         })?,
         () = shutdown.cancelled() => return Ok(()),
         () = stop.graceful.cancelled() => return Ok(()),
@@ -215,8 +215,8 @@ pub async fn serve(options: Options, listeners: Listeners, stop: Stop) -> Result
         marker: database.with_file_name("local-address"),
     };
     running.follow_moves(own, options.hosts, options.pod);
-    running.publish_shares(&said);
-    if said.peers.len() > 1 {
+    running.publish_shares(&own_options);
+    if own_options.peers.len() > 1 {
         running.announce_founder();
     }
     running.step_down_at(stop.graceful);
@@ -234,15 +234,15 @@ pub async fn serve(options: Options, listeners: Listeners, stop: Stop) -> Result
     if let Some(listener) = listeners.metrics {
         running.export(listener, credentials, database.clone(), relay.clone());
     }
-    let only = said
+    let only = own_options
         .pod
         .as_ref()
         .and_then(|it| it.shares_only_with.as_ref());
     let shares = weft_lead_access::shares::narrowed(&options.shares, only, None);
     let limits = Arc::new(Limits::new(options.requests_per_second).sharing(shares));
-    let names = || ServerNames::new(running.lead.clone(), &said);
-    let door = Listener {
-        listener: listeners.door,
+    let names = || ServerNames::new(running.lead.clone(), &own_options);
+    let acceptor = Listener {
+        listener: listeners.api,
         names: Some(names()),
         tls,
         revoked: Some(revoked),
@@ -257,12 +257,12 @@ pub async fn serve(options: Options, listeners: Listeners, stop: Stop) -> Result
         strangers: limits::STRANGERS,
         limits: limits.clone(),
     };
-    running.tasks.spawn(door.serve(shutdown.clone()));
+    running.tasks.spawn(acceptor.serve(shutdown.clone()));
     if let Some(listener) = listeners.tokens {
-        let door = Listener {
+        let acceptor = Listener {
             listener,
             tls: tls_for_tokens,
-            names: said
+            names: own_options
                 .console
                 .certificate
                 .is_none()
@@ -276,16 +276,16 @@ pub async fn serve(options: Options, listeners: Listeners, stop: Stop) -> Result
             strangers: limits::STRANGERS_BY_TOKEN,
             limits,
         };
-        running.tasks.spawn(door.serve(shutdown));
+        running.tasks.spawn(acceptor.serve(shutdown));
     }
     let ended = running.run().await;
     if matches!(ended, Err(LeadError::Removed { .. }))
-        && said.pod.is_some()
-        && !said.join.is_empty()
+        && own_options.pod.is_some()
+        && !own_options.join.is_empty()
     {
         pod::set_aside(&database);
     }
-    ended.map_err(|error| error.with(|| Replacement::new(&said, running.members())))
+    ended.map_err(|error| error.with(|| Replacement::new(&own_options, running.members())))
 }
 
 /// Checks the options against each other, and returns the mesh for a first start.

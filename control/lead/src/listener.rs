@@ -442,7 +442,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_full_door_takes_the_next_one_when_one_has_left() {
+    async fn a_full_listener_takes_the_next_connection_when_one_has_left() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let at = listener.local_addr().unwrap();
         let room = Arc::new(Semaphore::new(1));

@@ -40,14 +40,14 @@ impl PodOptions {
         self,
         lead: Arc<Lead>,
         mut own: SocketAddr,
-        mut told: BTreeMap<String, String>,
+        mut known_hosts: BTreeMap<String, String>,
     ) {
         let mut current = self.advertised();
         loop {
             if let Some(host) = &current {
                 // A name is resolved again while it runs.
                 own = host.resolve_like(own).await.unwrap_or(own);
-                told.insert(lead.name.clone(), host.to_string());
+                known_hosts.insert(lead.name.clone(), host.to_string());
             }
             lead.pod.send_replace(Some(PodSite {
                 cluster: self.cluster.clone(),
@@ -64,7 +64,7 @@ impl PodOptions {
             };
             let host = tokio::select! {
                 host = changed => host,
-                () = addresses::run(lead.clone(), own, told.clone(), |_| None) => return,
+                () = addresses::run(lead.clone(), own, known_hosts.clone(), |_| None) => return,
             };
             tracing::info!(%host, "advertising another address");
             current = Some(host);

@@ -63,7 +63,7 @@ impl Running {
         let tasks = TaskTracker::new();
         let watches = Arc::new(Watches::default());
         let observer = watches.clone();
-        let replica = Replica::new(move |base| observer.tell(base));
+        let replica = Replica::new(move |base| observer.record_changes(base));
         let (lead, trouble) = lifecycle::start(settings, world, replica, &tasks, &shutdown).await?;
         let clusters = Clusters::new(lead.clone(), tasks.clone(), shutdown.clone());
         let users = Users::new(lead.clone(), clusters.clone(), watches);
@@ -187,21 +187,24 @@ impl Running {
         self.tasks.spawn(until(self.shutdown.clone(), following));
     }
 
-    /// Announces this lead's address `own`, and looks for silent peers at the hosts in `told`.
+    /// Announces this lead's address `own`, and looks for silent peers at `known_hosts`.
     pub(crate) fn follow_moves(
         &self,
         own: OwnAddress,
-        told: BTreeMap<String, String>,
+        known_hosts: BTreeMap<String, String>,
         pod: Option<PodOptions>,
     ) {
         if let Some(pod) = pod {
-            let following = pod.follow(self.lead.clone(), own.advertised, told);
+            let following = pod.follow(self.lead.clone(), own.advertised, known_hosts);
             self.tasks.spawn(until(self.shutdown.clone(), following));
             return;
         }
-        let finding = addresses::run(self.lead.clone(), own.advertised, told, move |current| {
-            own.replacement(current)
-        });
+        let finding = addresses::run(
+            self.lead.clone(),
+            own.advertised,
+            known_hosts,
+            move |current| own.replacement(current),
+        );
         self.tasks.spawn(until(self.shutdown.clone(), finding));
     }
 

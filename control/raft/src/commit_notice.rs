@@ -34,7 +34,7 @@ impl CommitNotice {
 
     /// Delivers the notice to the local Raft as a heartbeat. It has no previous entry, so it matches every log, and it
     /// commits only entries that this leader has already sent here.
-    pub async fn tell(self, group: &Group) {
+    pub async fn deliver(self, group: &Group) {
         let message = AppendEntriesRequest {
             vote: self.vote,
             prev_log_id: None,
@@ -83,7 +83,7 @@ mod tests {
             (4, id(4, 4), Some(id(3, 2))),
         ] {
             let vote = Vote::new_committed(term, 2);
-            CommitNotice { vote, applied }.tell(&group).await;
+            CommitNotice { vote, applied }.deliver(&group).await;
             let committed = raft.with_raft_state(|state| state.committed).await;
             assert_eq!(committed.unwrap(), want, "{applied} of term {term}");
         }

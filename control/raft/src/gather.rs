@@ -131,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_too_much_for_one_batch_goes_in_pieces_and_in_order() {
+    fn an_oversized_batch_goes_in_pieces_and_in_order() {
         let large = BATCH.bytes / 2;
         for (sizes, want) in [
             (vec![], vec![]),

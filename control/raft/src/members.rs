@@ -179,7 +179,7 @@ impl Roster {
     }
 
     /// The learner that an identical request already added: same name, address and replaced member.
-    pub fn made(&self, wish: &Member) -> Option<(u64, &Member)> {
+    pub fn made(&self, requested: &Member) -> Option<(u64, &Member)> {
         let place = |member: &Member| {
             let old = member.replaces.and_then(|old| self.nodes.get(&old));
             old.map(|old| old.name.clone())
@@ -187,7 +187,8 @@ impl Roster {
         let voters = self.voters();
         let mut learners = self.nodes.iter().filter(|(id, _)| !voters.contains(id));
         let same = |(_, it): &(&u64, &Member)| {
-            (&it.name, it.address, place(it)) == (&wish.name, wish.address, place(wish))
+            (&it.name, it.address, place(it))
+                == (&requested.name, requested.address, place(requested))
         };
         learners.find(same).map(|(id, member)| (*id, member))
     }
@@ -352,31 +353,35 @@ mod tests {
     }
 
     #[test]
-    fn the_same_wish_again_finds_what_the_first_one_made() {
-        let wish = |name: &str, replaces| Member {
+    fn a_repeated_request_finds_the_member_that_the_first_one_made() {
+        let requested = |name: &str, replaces| Member {
             name: name.to_owned(),
             replaces,
             ..Member::default()
         };
         let added = roll(&[1, 2, 3], &[(70, None)]);
         let replacing = roll(&[1, 2, 3], &[(70, Some(3))]);
-        for (roll, wish, want) in [
-            (&added, wish("n70", None), Some(70)),
-            (&added, wish("n70", Some(3)), None),
-            (&added, wish("n71", None), None),
-            (&replacing, wish("n70", Some(3)), Some(70)),
-            (&replacing, wish("n70", Some(2)), None),
-            (&replacing, wish("n70", None), None),
+        for (roll, requested, want) in [
+            (&added, requested("n70", None), Some(70)),
+            (&added, requested("n70", Some(3)), None),
+            (&added, requested("n71", None), None),
+            (&replacing, requested("n70", Some(3)), Some(70)),
+            (&replacing, requested("n70", Some(2)), None),
+            (&replacing, requested("n70", None), None),
             // A voter had data, so a lead with an empty disk is a different member.
-            (&added, wish("n1", None), None),
+            (&added, requested("n1", None), None),
         ] {
-            assert_eq!(roll.made(&wish).map(|(id, _)| id), want, "{wish:?}");
+            assert_eq!(
+                roll.made(&requested).map(|(id, _)| id),
+                want,
+                "{requested:?}"
+            );
         }
         // A lead that lost its disk replaces its former self, so both have the same name.
         let mut itself = replacing;
-        itself.nodes.insert(70, wish("n3", Some(3)));
+        itself.nodes.insert(70, requested("n3", Some(3)));
         assert_eq!(itself.named("n3").map(|(id, _)| id), Some(70));
-        let again = wish("n3", itself.place("n3"));
+        let again = requested("n3", itself.place("n3"));
         assert_eq!(itself.made(&again).map(|(id, _)| id), Some(70));
     }
 

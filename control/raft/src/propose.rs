@@ -247,7 +247,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_waits_together_is_one_entry_and_each_gets_its_own_outcome() {
+    async fn commands_that_wait_together_are_one_entry_and_each_gets_its_own_outcome() {
         let log = fake();
         let (proposer, task) = Proposer::new(log.clone(), |_| 0);
         let task = tokio::spawn(task);
@@ -324,10 +324,10 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn an_entry_s_time_is_told_whether_all_before_it_are_applied() {
         let log = fake();
-        let told = Arc::new(Mutex::new(Vec::new()));
-        let telling = told.clone();
+        let observed = Arc::new(Mutex::new(Vec::new()));
+        let recorder = observed.clone();
         let stamp = move |knows_all| {
-            telling.lock().unwrap().push(knows_all);
+            recorder.lock().unwrap().push(knows_all);
             0
         };
         let (proposer, task) = Proposer::new(log.clone(), stamp);
@@ -342,14 +342,14 @@ mod tests {
             second.0
         });
         assert!(first.is_ok() && second.is_ok());
-        assert_eq!(*told.lock().unwrap(), [true, false]);
+        assert_eq!(*observed.lock().unwrap(), [true, false]);
         // The third is applied late, if at all.
         assert_eq!(propose().await, Err(ProposeError::Unknown));
         log.let_through.add_permits(2);
         for _ in 0..2 {
             assert!(propose().await.is_ok());
         }
-        assert_eq!(*told.lock().unwrap(), [true, false, true, false, true]);
+        assert_eq!(*observed.lock().unwrap(), [true, false, true, false, true]);
         task.abort();
     }
 }

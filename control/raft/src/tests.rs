@@ -238,7 +238,7 @@ async fn a_snapshot_is_of_the_last_checkpoint_and_of_the_same_bytes_on_every_lea
         let rest = (1..13).map(|index| entry(index, vec![application(format!("app-{index}"))]));
         std::iter::once(first).chain(rest)
     };
-    let mut said = Vec::new();
+    let mut results = Vec::new();
     // One lead takes its snapshot late, one on time, and one restarts in between.
     for asked_after in [13, 10, 4] {
         let dir = tempfile::tempdir().unwrap();
@@ -255,7 +255,7 @@ async fn a_snapshot_is_of_the_last_checkpoint_and_of_the_same_bytes_on_every_lea
             machine.apply(entries().skip(4)).await.unwrap();
             let mut builder = machine.get_snapshot_builder().await;
             let snapshot = builder.build_snapshot().await.unwrap();
-            said.push((snapshot.meta, checks.known()));
+            results.push((snapshot.meta, checks.known()));
             continue;
         }
         let snapshot = machine.get_current_snapshot().await.unwrap().unwrap();
@@ -268,11 +268,11 @@ async fn a_snapshot_is_of_the_last_checkpoint_and_of_the_same_bytes_on_every_lea
         let installed = other.install_snapshot(&meta, snapshot.snapshot);
         installed.await.unwrap();
         assert_eq!(checks.known(), known);
-        said.push((meta, known));
+        results.push((meta, known));
     }
-    assert_eq!(said[0].1.last[0].index, 9);
-    assert_eq!(said[0], said[1]);
-    assert_eq!(said[0], said[2]);
+    assert_eq!(results[0].1.last[0].index, 9);
+    assert_eq!(results[0], results[1]);
+    assert_eq!(results[0], results[2]);
 }
 
 #[tokio::test]
@@ -330,7 +330,7 @@ async fn entries_stay_until_the_snapshot_that_takes_their_place_is_on_disk() {
 }
 
 #[tokio::test]
-async fn what_was_committed_by_a_snapshot_that_never_came_is_asked_for_again() {
+async fn entries_committed_by_a_snapshot_that_never_came_are_asked_for_again() {
     let dir = tempfile::tempdir().unwrap();
     let disk = Disk::open(folder(&dir)).unwrap();
     let machine = Machine::load(disk.clone(), Arc::default()).unwrap();

@@ -542,7 +542,7 @@ mod tests {
     }
 
     #[test]
-    fn what_stays_in_a_cluster_is_named_and_counted() {
+    fn instances_that_stay_in_a_cluster_are_named_and_counted() {
         let binding = |number: usize| Binding {
             slot: format!("shop/one/web#{number}"),
             epoch: 1,

@@ -172,10 +172,10 @@ pub(crate) struct Logs {
 
 impl Logs {
     pub(crate) fn run(self) -> anyhow::Result<()> {
-        runtime()?.block_on(self.tell())
+        runtime()?.block_on(self.print())
     }
 
-    async fn tell(self) -> anyhow::Result<()> {
+    async fn print(self) -> anyhow::Result<()> {
         let (way, found) = self.target.find(&self.leads).await?;
         let mut query = format!("follow={}&previous={}", self.follow, self.previous);
         if let Some(tail) = self.tail {
@@ -194,7 +194,7 @@ impl Logs {
             let life = found.iter().find(|it| it.is_active).or(found.last());
             // If the epoch is unknown, the lead explains why.
             let epoch = life.map(|it| it.epoch).or(self.target.epoch);
-            return reader(number, epoch, String::new()).tell().await;
+            return reader(number, epoch, String::new()).print().await;
         }
         if found.is_empty() {
             bail!("{service} has no running instance: weft explain {service} shows why");
@@ -215,13 +215,13 @@ impl Logs {
             };
             let reader = reader(number, Some(epoch), prefix);
             if self.follow {
-                following.spawn(reader.try_tell());
+                following.spawn(reader.try_print());
             } else {
-                failed += usize::from(!reader.try_tell().await);
+                failed += usize::from(!reader.try_print().await);
             }
         }
-        while let Some(told) = following.join_next().await {
-            failed += usize::from(!told?);
+        while let Some(printed) = following.join_next().await {
+            failed += usize::from(!printed?);
         }
         if failed > 0 {
             bail!("the logs of {failed} of {count} instances are incomplete");
@@ -271,13 +271,14 @@ struct Reader {
 
 impl Reader {
     /// Prints any error; returns whether it succeeded.
-    async fn try_tell(self) -> bool {
-        let told = self.tell().await;
-        told.inspect_err(|error| eprintln!("{}{error:#}", self.prefix))
+    async fn try_print(self) -> bool {
+        let printed = self.print().await;
+        printed
+            .inspect_err(|error| eprintln!("{}{error:#}", self.prefix))
             .is_ok()
     }
 
-    async fn tell(&self) -> anyhow::Result<()> {
+    async fn print(&self) -> anyhow::Result<()> {
         let mut answer = self.way.open(&ApiRequest::get(&self.path), None).await?;
         loop {
             let text: Option<Bytes> = match self.prefix.is_empty() {

@@ -115,9 +115,9 @@ fn unknown_format(name: &str) -> String {
 /// The variables whose names suggest a secret.
 fn plain_passwords(goal: &goal::Application) -> impl Iterator<Item = String> {
     const ENDINGS: [&str; 5] = ["PASSWORD", "_PASS", "SECRET", "TOKEN", "_KEY"];
-    let is_telling = |name: &&String| ENDINGS.iter().any(|it| name.to_uppercase().ends_with(it));
+    let looks_secret = |name: &&String| ENDINGS.iter().any(|it| name.to_uppercase().ends_with(it));
     goal.services.iter().flat_map(move |(service, it)| {
-        let names = it.env.keys().filter(is_telling);
+        let names = it.env.keys().filter(looks_secret);
         names.map(move |name| format!("{name} of {service}"))
     })
 }

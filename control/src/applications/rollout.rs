@@ -349,10 +349,10 @@ impl Rollouts<'_> {
 impl Listener<Application> for Rollouts<'_> {
     async fn step(
         &mut self,
-        told: Vec<(String, Option<Application>)>,
+        changes: Vec<(String, Option<Application>)>,
         _: bool,
     ) -> anyhow::Result<WatchControl> {
-        self.poll(&told).await?;
+        self.poll(&changes).await?;
         // A trial ends without an event, and the next heartbeat may be seconds away.
         while self.waits.iter().any(|it| it.awaits_only_trials) {
             sleep(TRIAL_POLL_INTERVAL).await;
@@ -438,12 +438,12 @@ impl Move<'_> {
 impl Listener<Migration> for Move<'_> {
     async fn step(
         &mut self,
-        told: Vec<(String, Option<Migration>)>,
+        changes: Vec<(String, Option<Migration>)>,
         _: bool,
     ) -> anyhow::Result<WatchControl> {
         let slot = self.slot.to_string();
         let of_it = |(key, it): (String, _)| (key == slot).then_some(it);
-        let Some(news) = told.into_iter().filter_map(of_it).next_back() else {
+        let Some(news) = changes.into_iter().filter_map(of_it).next_back() else {
             return Ok(WatchControl::More);
         };
         let (slot, to) = (self.slot, self.to);
@@ -473,11 +473,11 @@ impl Listener<Migration> for Move<'_> {
 impl Listener<Binding> for Move<'_> {
     async fn step(
         &mut self,
-        told: Vec<(String, Option<Binding>)>,
+        changes: Vec<(String, Option<Binding>)>,
         _: bool,
     ) -> anyhow::Result<WatchControl> {
         let (slot, to) = (self.slot.to_string(), self.to);
-        let bindings = told.into_iter().filter_map(|(_, binding)| binding);
+        let bindings = changes.into_iter().filter_map(|(_, binding)| binding);
         let new = bindings
             .filter(|it| it.slot == slot && it.epoch >= self.target && it.state == "active");
         let Some(binding) = new.max_by_key(|it| it.epoch) else {

@@ -301,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_unknown_is_named() {
+    fn an_unknown_field_is_named() {
         let error = Contexts::parse("contexts: { a: { lead: x } }", Path::new("")).unwrap_err();
         assert!(error.to_string().contains("lead"), "{error}");
     }

@@ -385,12 +385,12 @@ pub(crate) mod tests {
 
     /// A client that uses a token, and the token's file.
     pub(crate) fn by_token(dir: &Path) -> (Leads, PathBuf) {
-        let wish = MeshOptions {
+        let options = MeshOptions {
             name: "demo".to_owned(),
             prefix4: None,
             prefix6: None,
         };
-        authority::init(&dir.join("ca"), &wish).unwrap();
+        authority::init(&dir.join("ca"), &options).unwrap();
         let token = dir.join("token");
         fs::write(&token, "").unwrap();
         fs::set_permissions(&token, fs::Permissions::from_mode(0o600)).unwrap();

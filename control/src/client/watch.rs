@@ -57,7 +57,7 @@ pub(crate) trait Listener<T> {
     /// few seconds even without changes.
     async fn step(
         &mut self,
-        told: Vec<(String, Option<T>)>,
+        changes: Vec<(String, Option<T>)>,
         is_all: bool,
     ) -> anyhow::Result<WatchControl>;
 }
@@ -117,11 +117,11 @@ impl<T: Rows> Listener<T> for Writer {
 
     async fn step(
         &mut self,
-        told: Vec<(String, Option<T>)>,
+        changes: Vec<(String, Option<T>)>,
         is_all: bool,
     ) -> anyhow::Result<WatchControl> {
         match self.form {
-            Form::Rows => Self::write(&terminal::fitted(self.board.rows(told, is_all))),
+            Form::Rows => Self::write(&terminal::fitted(self.board.rows(changes, is_all))),
             Form::Lines => Ok(WatchControl::More),
         }
     }
@@ -141,7 +141,7 @@ struct Watch<'a, T, L> {
     kind: &'a str,
     listener: &'a mut L,
     /// Changes since the last bookmark.
-    told: Vec<(String, Option<T>)>,
+    changes: Vec<(String, Option<T>)>,
     /// The last bookmark.
     from: Option<Revision>,
     /// The key prefix to filter by.
@@ -153,7 +153,7 @@ impl<'a, T: DeserializeOwned, L: Listener<T>> Watch<'a, T, L> {
         Self {
             kind,
             listener,
-            told: Vec::new(),
+            changes: Vec::new(),
             from: None,
             within: None,
         }
@@ -189,7 +189,7 @@ impl<'a, T: DeserializeOwned, L: Listener<T>> Watch<'a, T, L> {
     /// Watches at one lead for as long as it goes.
     async fn at(&mut self, lead: &HostPort, proof: &RequestAuth) -> anyhow::Result<WatchEnd> {
         // The lead resends a partly received revision.
-        self.told.clear();
+        self.changes.clear();
         let from = self.from.map(|from| format!("?from={from}"));
         let path = format!("/v1/watch/{}{}", self.kind, from.unwrap_or_default());
         let channel = dial_by(proof.tls.clone(), lead);
@@ -262,13 +262,13 @@ impl<'a, T: DeserializeOwned, L: Listener<T>> Watch<'a, T, L> {
         match event {
             WatchEvent::Put { key, item } => {
                 let item = serde_json::from_value(item).context(UNREADABLE)?;
-                self.told.push((key, Some(item)));
+                self.changes.push((key, Some(item)));
             }
-            WatchEvent::Delete { key } => self.told.push((key, None)),
+            WatchEvent::Delete { key } => self.changes.push((key, None)),
             WatchEvent::Bookmark { revision } => {
-                let told = std::mem::take(&mut self.told);
+                let changes = std::mem::take(&mut self.changes);
                 let is_all = self.from.replace(revision).is_none();
-                return self.listener.step(told, is_all).await;
+                return self.listener.step(changes, is_all).await;
             }
             WatchEvent::End { from, problem } => self.end(from, &problem),
         }
@@ -276,7 +276,7 @@ impl<'a, T: DeserializeOwned, L: Listener<T>> Watch<'a, T, L> {
     }
 
     fn end(&mut self, from: Option<Revision>, problem: &Problem) {
-        self.told.clear();
+        self.changes.clear();
         self.from = from;
         if from.is_none() {
             eprintln!("restarting the watch: {}", problem.error);

@@ -115,7 +115,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_one_gave_is_grown_and_given_back_while_the_other_gives() {
+    fn a_block_of_one_allocator_is_grown_and_freed_while_the_other_allocates() {
         let mut before: Vec<Vec<u8>> = (0..100).map(|length| vec![7; length * 100]).collect();
         be_fast();
         let after = vec![8_u8; 1000];

@@ -96,15 +96,15 @@ fn print_replies(
         if !line.ends_with('\n') {
             return Ok(());
         }
-        let said: ObserveReply = serde_json::from_str(&line)
+        let reply: ObserveReply = serde_json::from_str(&line)
             .context("failed to parse the NetManager's response: check that its version matches this command's")?;
-        if let ObserveReply::Refused { message } | ObserveReply::Cut { why: message } = &said {
+        if let ObserveReply::Refused { message } | ObserveReply::Cut { why: message } = &reply {
             bail!("{message}");
         }
         let text = if json {
             printable_json(line.trim_end()).into_owned()
         } else {
-            said.to_string()
+            reply.to_string()
         };
         if write(&format!("{text}\n"))? == Pipe::Closed {
             return Ok(());
@@ -116,7 +116,7 @@ fn print_replies(
 mod tests {
     use super::*;
 
-    fn told(lines: &str, json: bool) -> anyhow::Result<String> {
+    fn printed(lines: &str, json: bool) -> anyhow::Result<String> {
         let mut out = String::new();
         print_replies(&mut lines.as_bytes(), json, |text| {
             out += text;
@@ -129,12 +129,16 @@ mod tests {
     fn answers_are_lines_for_people_or_as_they_came() {
         let line = "{\"kind\":\"lost\",\"limited\":3,\"full\":0}\n";
         assert!(
-            told(line, false)
+            printed(line, false)
                 .unwrap()
                 .starts_with("not shown: 3 events")
         );
-        assert_eq!(told(line, true).unwrap(), line);
-        assert_eq!(told(&line[..10], false).unwrap(), "", "half a line is none");
+        assert_eq!(printed(line, true).unwrap(), line);
+        assert_eq!(
+            printed(&line[..10], false).unwrap(),
+            "",
+            "half a line is none"
+        );
     }
 
     #[test]
@@ -143,7 +147,7 @@ mod tests {
             "{\"kind\":\"refused\",\"message\":\"only root\"}\n",
             "{\"kind\":\"cut\",\"why\":\"only root\"}\n",
         ] {
-            assert_eq!(told(line, true).unwrap_err().to_string(), "only root");
+            assert_eq!(printed(line, true).unwrap_err().to_string(), "only root");
         }
     }
 }

@@ -41,8 +41,8 @@ impl Disk {
             .map(Process)
             .unwrap();
         let mut line = String::new();
-        let mut said = BufReader::new(holder.stdout.take().unwrap());
-        said.read_line(&mut line).unwrap();
+        let mut reader = BufReader::new(holder.stdout.take().unwrap());
+        reader.read_line(&mut line).unwrap();
         assert_eq!(line, "ready\n", "it takes root to mount");
         let place = place.to_owned();
         Self { holder, place }

@@ -58,7 +58,7 @@ fn a_fatal_loss_needs_allow_losses_and_a_privilege_an_admins_word() {
     fs::write(leads.dir.path().join("compose.yaml"), text).unwrap();
     let ask = |line: &str| leads.ask(&line.split(' ').collect::<Vec<_>>());
     let apply = "apply -f compose.yaml --allow-losses";
-    for (line, is_done, said) in [
+    for (line, is_done, expected) in [
         ("apply -f compose.yaml", false, "--allow-losses"),
         (apply, false, "weft privileges allow default"),
         ("privileges allow default", true, ""),
@@ -69,7 +69,7 @@ fn a_fatal_loss_needs_allow_losses_and_a_privilege_an_admins_word() {
         let output = ask(line);
         let all = crate::text(&[&output.stdout[..], &output.stderr].concat()).to_string();
         assert!(
-            output.status.success() == is_done && all.contains(said),
+            output.status.success() == is_done && all.contains(expected),
             "{line}: {all}"
         );
     }
@@ -220,8 +220,15 @@ fn files_that_have_another_projects_name_by_chance_are_refused() {
         ("apply -f hub -n shop", Some("has none of the services")),
     ] {
         let output = leads.ask(&Vec::from_iter(line.split(' ')));
-        let said = text(&output.stderr);
-        assert_eq!(output.status.success(), refusal.is_none(), "{line}: {said}");
-        assert!(said.contains(refusal.unwrap_or_default()), "{line}: {said}");
+        let stderr = text(&output.stderr);
+        assert_eq!(
+            output.status.success(),
+            refusal.is_none(),
+            "{line}: {stderr}"
+        );
+        assert!(
+            stderr.contains(refusal.unwrap_or_default()),
+            "{line}: {stderr}"
+        );
     }
 }

@@ -28,7 +28,7 @@ use std::{
 use serde_json::Value;
 use tempfile::TempDir;
 use weft_rig::{
-    command::{Process, said, text},
+    command::{Process, stdout_of, text},
     leads::{self, LeadGroup, NAMES},
 };
 use weft_testkit::wait::{ensure, retry};
@@ -71,7 +71,7 @@ fn words(line: &str) -> Vec<&str> {
 
 /// Runs a command that must succeed; returns its standard output.
 fn done(dir: &Path, arguments: &[&str]) -> String {
-    said(&mut command(dir, arguments)).unwrap_or_else(|error| panic!("{arguments:?}: {error}"))
+    stdout_of(&mut command(dir, arguments)).unwrap_or_else(|error| panic!("{arguments:?}: {error}"))
 }
 
 /// Runs a command that must fail; returns its exit code and standard error.
@@ -319,24 +319,24 @@ fn a_context_says_what_no_flag_and_no_variable_does() {
         )
     };
     let get = ["get", "applications", "-o", "yaml", "--stale"];
-    let (code, said) = weft(&get);
-    assert_eq!(code, Some(2), "{said}");
-    assert!(said.contains("weft context set"), "{said}");
+    let (code, printed) = weft(&get);
+    assert_eq!(code, Some(2), "{printed}");
+    assert!(printed.contains("weft context set"), "{printed}");
     let lead = addresses.join(",");
     let set = format!("context set home --lead {lead} --credentials user-ann");
     assert_eq!(weft(&words(&set)), (Some(0), String::new()));
-    let (code, said) = weft(&get);
-    assert_eq!(code, Some(0), "{said}");
-    assert!(said.contains("name: shop/one"), "{said}");
-    let (_, said) = weft(&["context", "list"]);
-    assert_eq!(said, format!("* home  {lead}\n"));
+    let (code, printed) = weft(&get);
+    assert_eq!(code, Some(0), "{printed}");
+    assert!(printed.contains("name: shop/one"), "{printed}");
+    let (_, printed) = weft(&["context", "list"]);
+    assert_eq!(printed, format!("* home  {lead}\n"));
     for shell in ["bash", "zsh", "fish"] {
-        let (_, said) = weft(&["completion", shell]);
-        assert!(said.contains("idempotency-key"), "{said}");
+        let (_, printed) = weft(&["completion", shell]);
+        assert!(printed.contains("idempotency-key"), "{printed}");
     }
     for kind in ["svc", "app"] {
-        let (_, said) = weft(&["get", kind, "--stale"]);
-        assert!(said.contains("shop/one"), "{said}");
+        let (_, printed) = weft(&["get", kind, "--stale"]);
+        assert!(printed.contains("shop/one"), "{printed}");
     }
 }
 
@@ -385,10 +385,10 @@ impl RunningCommand {
     fn start(leads: &Leads, arguments: &[&str]) -> Self {
         let mut child = Process::spawn(leads.command(arguments).stdout(Stdio::piped())).unwrap();
         let stdout = BufReader::new(child.stdout.take().unwrap());
-        let (said, lines) = mpsc::channel();
+        let (sender, lines) = mpsc::channel();
         std::thread::spawn(move || {
             let lines = stdout.lines().map_while(Result::ok);
-            lines.for_each(|line| said.send(line).unwrap_or_default());
+            lines.for_each(|line| sender.send(line).unwrap_or_default());
         });
         Self {
             _process: child,

@@ -35,8 +35,8 @@ fn a_lead_is_founded_added_asked_and_joined_by_its_name() {
         .stdin(File::open(dir.join("edge.join")).unwrap())
         .output()
         .unwrap();
-    let said = text(&joined.stdout) + &text(&joined.stderr);
-    assert!(said.contains(&format!("--lead {a} ")), "{said}");
+    let printed = text(&joined.stdout) + &text(&joined.stderr);
+    assert!(printed.contains(&format!("--lead {a} ")), "{printed}");
     words(&format!("status --lead {b} --credentials user-ann"));
 }
 

@@ -41,7 +41,7 @@ fn is_own(held: &ReloadingCredentials, (certificate, _): &(String, String)) -> b
 }
 
 #[test]
-fn what_is_new_is_taken_when_it_was_the_same_twice_and_half_of_it_is_not() {
+fn new_credentials_are_taken_once_they_read_the_same_twice_and_half_of_them_never() {
     let ca = Authority::new();
     let (old, new) = (ca.issue_pem("lead/a"), ca.issue_pem("lead/a"));
     let folder = Folder::new(&old, &[&ca]);

@@ -151,8 +151,8 @@ fn the_table_is_written_as_before() {
     let mut previous = serde_json::to_value(&table).unwrap();
     previous["spliced"] = serde_json::json!(["shop/web/front"]);
     assert_eq!(serde_json::from_value::<Table>(previous).unwrap(), table);
-    let mut told = table;
-    let service = &mut told.services[0];
+    let mut with_callers = table;
+    let service = &mut with_callers.services[0];
     service.callers = Some(Callers {
         services: vec!["shop/web/front".into()],
         namespaces: vec!["ops".into()],
@@ -162,7 +162,10 @@ fn the_table_is_written_as_before() {
     let mut own = service.ports[..1].to_vec();
     own[0].target_port = 9090;
     service.backends[0].ports = Some(own);
-    golden("to_node_table_callers", &ToNode::Table(Box::new(told)));
+    golden(
+        "to_node_table_callers",
+        &ToNode::Table(Box::new(with_callers)),
+    );
     let conditions = Conditions {
         nodes: vec![NodeCoordinate {
             node: 2,
@@ -195,7 +198,7 @@ fn the_table_is_written_as_before() {
 }
 
 #[test]
-fn what_a_node_says_is_written_as_before() {
+fn a_nodes_messages_are_written_as_before() {
     golden(
         "from_node_hello",
         &FromNode::Hello(Hello {
@@ -242,8 +245,8 @@ fn what_a_node_says_is_written_as_before() {
 }
 
 #[test]
-fn the_cni_door_speaks_as_before() {
-    let wish = Reserve {
+fn the_cni_socket_speaks_as_before() {
+    let request = Reserve {
         key: key(),
         netns: "/run/netns/pod".into(),
         pod: PodRef {
@@ -254,7 +257,7 @@ fn the_cni_door_speaks_as_before() {
         instance: Some(instance()),
         mac: Some("02:00:00:00:00:07".into()),
     };
-    golden("cni_reserve", &Request::Reserve(wish));
+    golden("cni_reserve", &Request::Reserve(request));
     let activate = Request::Activate {
         key: key(),
         host_ifindex: 12,
@@ -291,7 +294,7 @@ fn the_cni_door_speaks_as_before() {
 }
 
 #[test]
-fn the_observe_door_speaks_as_before() {
+fn the_observe_socket_speaks_as_before() {
     let flows = FlowsRequest {
         filter: Filter {
             service: Some("bookinfo/reviews".into()),

@@ -24,7 +24,7 @@ fn table(blocks4: &[&str]) -> Table {
     }
 }
 
-fn wish(container: &str) -> Reserve {
+fn request(container: &str) -> Reserve {
     Reserve {
         key: AttachmentKey {
             network: "weft".into(),
@@ -56,7 +56,7 @@ fn the_same_key_gets_the_same_answer() {
     let table = table(&["10.16.0.0/27"]);
     let mut attachments = Attachments::default();
     let first = attachments
-        .reserve(&wish("a"), &table, NOW)
+        .reserve(&request("a"), &table, NOW)
         .unwrap()
         .clone();
     assert_eq!(first.number, 2, "1 is the node endpoint");
@@ -66,8 +66,11 @@ fn the_same_key_gets_the_same_answer() {
     );
     assert_eq!(first.addr4, Some(Ipv4Addr::new(10, 16, 0, 1)));
     assert!(first.host_ifname.len() == 13 && first.host_ifname.starts_with("wf"));
-    assert_eq!(attachments.reserve(&wish("a"), &table, NOW + 1), Ok(&first));
-    let second = attachments.reserve(&wish("b"), &table, NOW).unwrap();
+    assert_eq!(
+        attachments.reserve(&request("a"), &table, NOW + 1),
+        Ok(&first)
+    );
+    let second = attachments.reserve(&request("b"), &table, NOW).unwrap();
     assert_eq!(
         (second.number, second.addr4),
         (3, Some(Ipv4Addr::new(10, 16, 0, 2)))
@@ -79,15 +82,15 @@ fn the_same_key_gets_the_same_answer() {
 fn numbers_are_never_given_again_and_ipv4_addresses_rest() {
     let table = table(&["10.16.0.0/27"]);
     let mut attachments = Attachments::default();
-    attachments.reserve(&wish("a"), &table, NOW).unwrap();
-    attachments.release(&wish("a").key, NOW).unwrap();
-    let next = attachments.reserve(&wish("b"), &table, NOW + 1).unwrap();
+    attachments.reserve(&request("a"), &table, NOW).unwrap();
+    attachments.release(&request("a").key, NOW).unwrap();
+    let next = attachments.reserve(&request("b"), &table, NOW + 1).unwrap();
     assert_eq!(
         (next.number, next.addr4),
         (3, Some(Ipv4Addr::new(10, 16, 0, 2)))
     );
     let rested = attachments
-        .reserve(&wish("c"), &table, NOW + REST4_MS)
+        .reserve(&request("c"), &table, NOW + REST4_MS)
         .unwrap();
     assert_eq!(
         (rested.number, rested.addr4),
@@ -101,16 +104,18 @@ fn the_address_that_rests_the_longest_is_taken_before_an_attachment_fails() {
     let mut attachments = Attachments::default();
     for number in 0..32 {
         attachments
-            .reserve(&wish(&format!("c{number}")), &table, NOW)
+            .reserve(&request(&format!("c{number}")), &table, NOW)
             .unwrap();
     }
     assert_eq!(
-        attachments.reserve(&wish("late"), &table, NOW).cloned(),
+        attachments.reserve(&request("late"), &table, NOW).cloned(),
         Err(AttachError::NoAddress4 { blocks: 1 })
     );
-    attachments.release(&wish("c7").key, NOW + 1);
-    attachments.release(&wish("c3").key, NOW + 2);
-    let late = attachments.reserve(&wish("late"), &table, NOW + 3).unwrap();
+    attachments.release(&request("c7").key, NOW + 1);
+    attachments.release(&request("c3").key, NOW + 2);
+    let late = attachments
+        .reserve(&request("late"), &table, NOW + 3)
+        .unwrap();
     assert_eq!(late.addr4, Some(Ipv4Addr::new(10, 16, 0, 32 + 7)));
 }
 
@@ -120,7 +125,7 @@ fn ipv6_alone_serves_where_no_further_block_comes() {
     let mut attachments = Attachments::default();
     let mut addr4 = |name: &str, now| {
         attachments
-            .reserve(&wish(name), &table, now)
+            .reserve(&request(name), &table, now)
             .map(|it| it.addr4)
     };
     for number in 0..32 {
@@ -136,7 +141,7 @@ fn a_node_without_blocks_gives_ipv6_only() {
     let mut attachments = Attachments::default();
     assert_eq!(
         attachments
-            .reserve(&wish("a"), &table(&[]), NOW)
+            .reserve(&request("a"), &table(&[]), NOW)
             .unwrap()
             .addr4,
         None
@@ -151,7 +156,10 @@ fn the_node_endpoint_keeps_its_address_and_nobody_else_gets_it() {
     assert_eq!(addr6, "fd12:3456:789a::9:0:1".parse::<Ipv6Addr>().unwrap());
     assert_eq!(addr4, Some(Ipv4Addr::new(10, 16, 0, 1)));
     assert_ne!(
-        attachments.reserve(&wish("a"), &both, NOW).unwrap().addr4,
+        attachments
+            .reserve(&request("a"), &both, NOW)
+            .unwrap()
+            .addr4,
         addr4
     );
     assert_eq!(attachments.node_addresses(&both, NOW).unwrap().1, addr4);
@@ -166,9 +174,9 @@ fn only_activated_attachments_are_published_and_garbage_is_by_network() {
     let table = table(&["10.16.0.0/27"]);
     let mut attachments = Attachments::default();
     for name in ["a", "b"] {
-        attachments.reserve(&wish(name), &table, NOW).unwrap();
+        attachments.reserve(&request(name), &table, NOW).unwrap();
     }
-    attachments.activate(&wish("b").key, 17).unwrap();
+    attachments.activate(&request("b").key, 17).unwrap();
     assert_eq!(
         attachments
             .pods()
@@ -179,12 +187,12 @@ fn only_activated_attachments_are_published_and_garbage_is_by_network() {
     );
     assert_eq!(attachments.endpoints().len(), 1);
     assert_eq!(
-        attachments.not_kept("weft", &[wish("b").key]),
-        [wish("a").key]
+        attachments.not_kept("weft", &[request("b").key]),
+        [request("a").key]
     );
     assert_eq!(attachments.not_kept("other", &[]), []);
-    assert!(attachments.activate(&wish("c").key, 1).is_err());
-    assert_eq!(attachments.release(&wish("c").key, NOW), None);
+    assert!(attachments.activate(&request("c").key, 1).is_err());
+    assert_eq!(attachments.release(&request("c").key, NOW), None);
 }
 
 #[test]
@@ -193,7 +201,7 @@ fn a_mac_that_is_asked_for_is_given_or_refused_and_then_nothing_is_taken() {
     let mut attachments = Attachments::default();
     let asked = |mac: &str| Reserve {
         mac: Some(mac.into()),
-        ..wish("a")
+        ..request("a")
     };
     assert!(
         attachments

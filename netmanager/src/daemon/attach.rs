@@ -32,7 +32,7 @@ const RESERVATION_MS: u64 = 60_000;
 impl Node {
     pub(super) async fn answer(&mut self, request: Request) -> Reply {
         let result = match request {
-            Request::Reserve(wish) => self.reserve(&wish).map(Reply::Reserved),
+            Request::Reserve(reserve) => self.reserve(&reserve).map(Reply::Reserved),
             Request::Activate { key, host_ifindex } => self
                 .activate(&key, host_ifindex)
                 .await
@@ -61,7 +61,7 @@ impl Node {
         resident.filter(|it| pod.uid.is_empty() || it.uid == pod.uid)
     }
 
-    fn reserve(&mut self, wish: &Reserve) -> Result<Reserved, Refused> {
+    fn reserve(&mut self, request: &Reserve) -> Result<Reserved, Refused> {
         let Some(table) = self.table.clone() else {
             return Err(refused(CODE_TRY_AGAIN, self.why_no_table()));
         };
@@ -69,19 +69,19 @@ impl Node {
         let (gateway6, gateway4) = next
             .node_addresses(&table, wall_ms())
             .map_err(|error| refuse(&error))?;
-        let mut wish = wish.clone();
+        let mut request = request.clone();
         // A Kubernetes pod's own claim is not trusted: the agent identifies it through the API server.
-        if let Some(resident) = self.resident(&wish.pod) {
-            wish.pod.uid.clone_from(&resident.uid);
+        if let Some(resident) = self.resident(&request.pod) {
+            request.pod.uid.clone_from(&resident.uid);
         }
-        if self.is_on_kubernetes() && !wish.pod.uid.is_empty() {
+        if self.is_on_kubernetes() && !request.pod.uid.is_empty() {
             let pods = self.pods.as_ref();
-            wish.instance = pods
-                .and_then(|pods| pods.instances.get(&wish.pod.uid))
+            request.instance = pods
+                .and_then(|pods| pods.instances.get(&request.pod.uid))
                 .cloned();
         }
         let attachment = next
-            .reserve(&wish, &table, wall_ms())
+            .reserve(&request, &table, wall_ms())
             .map_err(|error| refuse(&error))?
             .clone();
         self.keep(next)?;
@@ -217,10 +217,10 @@ impl Node {
             return Err(refused(CODE_NOT_AVAILABLE, error));
         }
         // The entry lacks its namespaces until the agent has named them.
-        let is_untold =
+        let awaits_pods =
             chainer.is_some() && self.parts.settings.enrolment.is_some() && self.pods.is_none();
         let why = match (&self.table, &self.trouble) {
-            (Some(_), None) if is_untold => {
+            (Some(_), None) if awaits_pods => {
                 "its agent has not sent the list of the attached namespaces yet; if it lasts, get weft-agent ready, and let this node reach it on TCP 7100".to_owned()
             }
             (Some(_), None) => return Ok(()),

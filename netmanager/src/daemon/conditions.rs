@@ -88,10 +88,11 @@ impl Node {
     pub(super) async fn take_conditions(&mut self, conditions: Conditions) {
         self.take_hints(&conditions);
         let now = monotonic();
-        self.told.hear(conditions, now);
+        self.conditions_cache.hear(conditions, now);
         let mut sight = self.sight.clone();
-        self.told.show(self.coordinate.as_ref(), &mut sight, now);
-        if self.table.as_deref().is_some_and(weighs) && self.told.step(now) {
+        self.conditions_cache
+            .show(self.coordinate.as_ref(), &mut sight, now);
+        if self.table.as_deref().is_some_and(weighs) && self.conditions_cache.step(now) {
             sight.round += 1;
         }
         self.see(sight).await;
@@ -100,12 +101,13 @@ impl Node {
     /// Drops expired conditions.
     pub(super) async fn age(&mut self) {
         let now = monotonic();
-        if self.told.is_to_forget(now) {
+        if self.conditions_cache.is_to_forget(now) {
             tracing::info!(
                 "the backend load and latency coordinates from the agent are stale: load balancing continues without them"
             );
             let mut sight = self.sight.clone();
-            self.told.show(self.coordinate.as_ref(), &mut sight, now);
+            self.conditions_cache
+                .show(self.coordinate.as_ref(), &mut sight, now);
             self.see(sight).await;
         }
     }
@@ -154,26 +156,26 @@ mod tests {
     }
 
     #[test]
-    fn what_was_told_counts_until_it_is_stale() {
-        let (mut told, mut sight) = (ConditionsCache::default(), NetworkView::default());
-        told.hear(conditions(20_000, 40), Duration::from_secs(100));
-        told.show(Some(&place(0)), &mut sight, Duration::from_secs(101));
+    fn received_conditions_count_until_they_are_stale() {
+        let (mut cache, mut sight) = (ConditionsCache::default(), NetworkView::default());
+        cache.hear(conditions(20_000, 40), Duration::from_secs(100));
+        cache.show(Some(&place(0)), &mut sight, Duration::from_secs(101));
         assert_eq!(sight.load, BTreeMap::from([(5, 40)]));
         assert_eq!(sight.estimated_us, BTreeMap::from([(7, 20_100)]));
         let late = Duration::from_secs(100) + STALE;
-        assert!(!told.is_to_forget(Duration::from_secs(101)) && told.is_to_forget(late));
-        told.show(Some(&place(0)), &mut sight, late);
-        assert!(!told.is_to_forget(late), "only once");
+        assert!(!cache.is_to_forget(Duration::from_secs(101)) && cache.is_to_forget(late));
+        cache.show(Some(&place(0)), &mut sight, late);
+        assert!(!cache.is_to_forget(late), "only once");
         assert_eq!((sight.load.len(), sight.estimated_us.len()), (0, 0));
     }
 
     #[test]
     fn an_estimate_needs_two_places_and_does_not_follow_noise() {
-        let (mut told, mut sight) = (ConditionsCache::default(), NetworkView::default());
+        let (mut cache, mut sight) = (ConditionsCache::default(), NetworkView::default());
         let mut estimate = |own: Option<i32>, far| {
-            told.hear(conditions(far, 40), Duration::ZERO);
+            cache.hear(conditions(far, 40), Duration::ZERO);
             let own = own.map(place);
-            told.show(own.as_ref(), &mut sight, Duration::ZERO);
+            cache.show(own.as_ref(), &mut sight, Duration::ZERO);
             sight.estimated_us.get(&7).copied()
         };
         assert_eq!(estimate(None, 20_000), None);
@@ -185,11 +187,11 @@ mod tests {
 
     #[test]
     fn a_step_needs_a_load_and_a_rest() {
-        let mut told = ConditionsCache::default();
-        assert!(!told.step(Duration::ZERO));
-        told.hear(conditions(0, 40), Duration::ZERO);
-        assert!(told.step(Duration::ZERO));
-        assert!(!told.step(ROUND / 2));
-        assert!(told.step(ROUND));
+        let mut cache = ConditionsCache::default();
+        assert!(!cache.step(Duration::ZERO));
+        cache.hear(conditions(0, 40), Duration::ZERO);
+        assert!(cache.step(Duration::ZERO));
+        assert!(!cache.step(ROUND / 2));
+        assert!(cache.step(ROUND));
     }
 }

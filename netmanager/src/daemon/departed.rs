@@ -88,7 +88,7 @@ mod tests {
         let all = table(vec![backend(1, 2), backend(1, 3), backend(2, 2)]);
         let mut attachments = Attachments::default();
         let keys = ["first", "second"].map(|name| {
-            let wish = Reserve {
+            let request = Reserve {
                 key: AttachmentKey {
                     network: "weft".into(),
                     container_id: name.into(),
@@ -99,9 +99,9 @@ mod tests {
                 instance: None,
                 mac: None,
             };
-            attachments.reserve(&wish, &all, 0).unwrap();
+            attachments.reserve(&request, &all, 0).unwrap();
             assert!(Arc::ptr_eq(&without_departed(&all, &attachments), &all));
-            wish.key
+            request.key
         });
         attachments.release(&keys[0], 0).unwrap();
         assert_eq!(

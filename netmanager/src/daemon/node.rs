@@ -113,7 +113,7 @@ pub(super) struct Node {
     /// This node's network coordinate.
     pub(super) coordinate: Option<Coordinate>,
     /// Loads and coordinates from the agent.
-    pub(super) told: ConditionsCache,
+    pub(super) conditions_cache: ConditionsCache,
     pub(super) probes: Option<(Probes, watch::Receiver<ProbeResults>)>,
     pub(super) paths: Paths,
     pub(super) activity: Activity,
@@ -216,7 +216,7 @@ impl Node {
             sight: parts.store.load_cached(SIGHT_FILE).unwrap_or_default(),
             reached: BTreeSet::new(),
             coordinate: None,
-            told: ConditionsCache::default(),
+            conditions_cache: ConditionsCache::default(),
             probes: None,
             activity: Activity::default(),
             paths: Paths::new(parts.datapath.peers()?)?,
@@ -434,7 +434,7 @@ impl Node {
         self.reached = observed.reached;
         self.new_callees.take_answers(&mut self.reached);
         self.coordinate = observed.coordinate;
-        self.told
+        self.conditions_cache
             .show(self.coordinate.as_ref(), &mut self.sight, monotonic());
         self.reconcile().await;
     }
@@ -570,7 +570,7 @@ impl Node {
             self.parts.store.save(ATTACHMENTS_FILE, &self.attachments)?;
         }
         let (name, peer) = self.parts.settings.endpoint_names.clone();
-        let wish = NodeEndpointSpec {
+        let spec = NodeEndpointSpec {
             name,
             peer,
             is_on_kubernetes: self.parts.settings.install.is_some(),
@@ -582,12 +582,12 @@ impl Node {
         };
         self.is_only6 = table.mesh.prefix4 != received.mesh.prefix4;
         self.table = Some(table);
-        let prefixes = wish.prefixes();
+        let prefixes = spec.prefixes();
         if self.guarded != prefixes {
             guard::keep(&self.parts.store, &prefixes)?;
             self.guarded = prefixes;
         }
-        let endpoint = self.parts.links.ensure_node(&wish).await?;
+        let endpoint = self.parts.links.ensure_node(&spec).await?;
         self.endpoint = Some(endpoint.clone());
         Ok(endpoint)
     }

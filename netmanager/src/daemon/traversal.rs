@@ -349,7 +349,7 @@ mod tests {
 
     #[test]
     fn hints_outlast_conditions_that_do_not_mention_them() {
-        let told = Conditions {
+        let conditions = Conditions {
             relays: Some(vec!["lead.example:443".to_owned()]),
             candidates: vec![NodeCandidates {
                 node: 7,
@@ -360,7 +360,7 @@ mod tests {
             }],
             ..Conditions::default()
         };
-        let hints = Hints::default().updated(&told, None);
+        let hints = Hints::default().updated(&conditions, None);
         assert_eq!((hints.relays.len(), hints.candidates.len()), (1, 1));
         assert_eq!(hints.updated(&Conditions::default(), None), hints);
         let none = Conditions {

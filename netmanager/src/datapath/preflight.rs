@@ -187,10 +187,10 @@ mod tests {
 
     #[test]
     fn the_verifiers_last_words_name_what_is_missing() {
-        let said =
+        let message =
             |line| verdict(&format!("0: (bf) r6 = r1\n{line}\nprocessed 9 insns\n")).unwrap();
-        assert!(said("invalid func unknown#160").contains("lacks bpf_ktime_get_coarse_ns"));
-        assert!(said("R1 !read_ok").ends_with("says \"R1 !read_ok\""));
+        assert!(message("invalid func unknown#160").contains("lacks bpf_ktime_get_coarse_ns"));
+        assert!(message("R1 !read_ok").ends_with("says \"R1 !read_ok\""));
     }
 
     #[test]

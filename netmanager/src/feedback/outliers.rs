@@ -243,9 +243,9 @@ impl Record {
         // Callers that repeat or give up need no comparison, and may never try a peer.
         let is_silent = is_unusual && (peers.is_some() || sample.repeated + sample.abandoned > 0);
         // A server may drop or fail some requests by design, as nginx does with 444. Only its peers can tell, unless it fails all.
-        let is_telling = peers.is_some() || self.rate.is_some_and(|it| it.0 >= ALL_FAIL_RATE);
+        let is_significant = peers.is_some() || self.rate.is_some_and(|it| it.0 >= ALL_FAIL_RATE);
         let [dropped, errors] =
-            [sample.dropped, sample.errors].map(|it| it * u64::from(is_telling));
+            [sample.dropped, sample.errors].map(|it| it * u64::from(is_significant));
         // A backend whose accept queue overflows now and then is full, not broken.
         let is_alone = peers.is_some_and(|it| it < MIN_FAILURE_RATE / 10.0);
         let rate = self

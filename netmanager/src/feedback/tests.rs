@@ -201,7 +201,7 @@ fn at_most_half_are_ejected_and_never_the_last() {
 }
 
 #[test]
-fn what_all_backends_do_alike_is_no_outlier() {
+fn behaviour_that_all_backends_share_makes_no_outlier() {
     type Times = fn(u64, usize, f64) -> Work;
     let cases: [(&str, Times); 6] = [
         ("one-way flows", |_, _, _| Work::Hang),

@@ -72,43 +72,43 @@ impl Links {
     ///
     /// # Errors
     /// When the kernel refuses. Partial changes stay, and another call resumes.
-    pub async fn ensure_node(&self, wish: &NodeEndpointSpec) -> Result<NodeEndpoint, LinksError> {
-        self.ensure_guards(&wish.prefixes()).await?;
-        let (own, peer) = self.ensure_pair(wish).await?;
+    pub async fn ensure_node(&self, spec: &NodeEndpointSpec) -> Result<NodeEndpoint, LinksError> {
+        self.ensure_guards(&spec.prefixes()).await?;
+        let (own, peer) = self.ensure_pair(spec).await?;
         loosen_reverse_path(&own.name);
         with_ipv6(&own.name)?;
-        self.ensure_addresses(own.ifindex, wish).await?;
-        self.ensure_routes(own.ifindex, peer.mac, wish).await?;
+        self.ensure_addresses(own.ifindex, spec).await?;
+        self.ensure_routes(own.ifindex, peer.mac, spec).await?;
         Ok(NodeEndpoint {
             ifindex: peer.ifindex,
             mac: own.mac,
             host_mac: peer.mac,
-            addr6: wish.addr6,
-            addr4: wish.addr4,
+            addr6: spec.addr6,
+            addr4: spec.addr4,
         })
     }
 
-    async fn ensure_pair(&self, wish: &NodeEndpointSpec) -> Result<(Link, Link), LinksError> {
-        if self.by_name(&wish.name).await?.is_none() {
+    async fn ensure_pair(&self, spec: &NodeEndpointSpec) -> Result<(Link, Link), LinksError> {
+        if self.by_name(&spec.name).await?.is_none() {
             let result = self
                 .handle
                 .link()
-                .add(LinkVeth::new(&wish.name, &wish.peer).mtu(wish.mtu).build())
+                .add(LinkVeth::new(&spec.name, &spec.peer).mtu(spec.mtu).build())
                 .execute()
                 .await;
             ignore_existing(result)
-                .map_err(|source| failed(format!("make the veth pair {}", wish.name), source))?;
+                .map_err(|source| failed(format!("make the veth pair {}", spec.name), source))?;
         }
-        if wish.is_on_kubernetes {
-            self.hide_from_calico(&wish.name).await?;
+        if spec.is_on_kubernetes {
+            self.hide_from_calico(&spec.name).await?;
         }
         let mut ends = Vec::with_capacity(2);
-        for name in [&wish.name, &wish.peer] {
+        for name in [&spec.name, &spec.peer] {
             let gone = || LinksError::Gone(name.clone());
             let link = self.by_name(name).await?.ok_or_else(gone)?;
-            if !link.is_up || link.mtu != wish.mtu {
+            if !link.is_up || link.mtu != spec.mtu {
                 let change = LinkUnspec::new_with_index(link.ifindex)
-                    .mtu(wish.mtu)
+                    .mtu(spec.mtu)
                     // No link-local address of its own, so no router solicitations into the programs.
                     .append_extra_attribute(LinkAttribute::AfSpecUnspec(vec![AfSpecUnspec::Inet6(
                         vec![AfSpecInet6::AddrGenMode(In6AddrGenMode::None)],
@@ -132,7 +132,7 @@ impl Links {
     async fn ensure_addresses(
         &self,
         ifindex: u32,
-        wish: &NodeEndpointSpec,
+        spec: &NodeEndpointSpec,
     ) -> Result<(), LinksError> {
         let present: Vec<_> = self
             .handle
@@ -142,9 +142,9 @@ impl Links {
             .execute()
             .try_collect()
             .await
-            .map_err(|source| failed(format!("list the addresses of {}", wish.name), source))?;
-        let wanted: Vec<IpAddr> = std::iter::once(wish.addr6.into())
-            .chain(wish.addr4.map(IpAddr::from))
+            .map_err(|source| failed(format!("list the addresses of {}", spec.name), source))?;
+        let wanted: Vec<IpAddr> = std::iter::once(spec.addr6.into())
+            .chain(spec.addr4.map(IpAddr::from))
             .collect();
         let mut found = Vec::new();
         for message in present {
@@ -161,7 +161,7 @@ impl Links {
                 _ => {
                     let result = self.handle.address().del(message).execute().await;
                     result.map_err(|source| {
-                        failed(format!("remove an old address from {}", wish.name), source)
+                        failed(format!("remove an old address from {}", spec.name), source)
                     })?;
                 }
             }
@@ -183,7 +183,7 @@ impl Links {
             request
                 .execute()
                 .await
-                .map_err(|source| failed(format!("give {address} to {}", wish.name), source))?;
+                .map_err(|source| failed(format!("give {address} to {}", spec.name), source))?;
         }
         Ok(())
     }
@@ -192,14 +192,14 @@ impl Links {
         &self,
         ifindex: u32,
         gateway_mac: [u8; 6],
-        wish: &NodeEndpointSpec,
+        spec: &NodeEndpointSpec,
     ) -> Result<(), LinksError> {
         let routes6 = RouteMessageBuilder::<Ipv6Addr>::new()
-            .destination_prefix(wish.mesh6.network(), wish.mesh6.prefix_len())
+            .destination_prefix(spec.mesh6.network(), spec.mesh6.prefix_len())
             .gateway(GATEWAY6)
-            .pref_source(wish.addr6);
+            .pref_source(spec.addr6);
         let mut routes = vec![(IpAddr::from(GATEWAY6), ours(routes6, ifindex))];
-        if let (Some(mesh4), Some(addr4)) = (wish.mesh4, wish.addr4) {
+        if let (Some(mesh4), Some(addr4)) = (spec.mesh4, spec.addr4) {
             let route4 = RouteMessageBuilder::<Ipv4Addr>::new()
                 .destination_prefix(mesh4.network(), mesh4.prefix_len())
                 .gateway(GATEWAY4)
@@ -221,7 +221,7 @@ impl Links {
                 .replace()
                 .execute()
                 .await
-                .map_err(|source| failed(format!("route the mesh to {}", wish.name), source))?;
+                .map_err(|source| failed(format!("route the mesh to {}", spec.name), source))?;
         }
         Ok(())
     }

@@ -108,7 +108,7 @@ fn backends_with_the_same_labels_make_one_series() {
 }
 
 #[test]
-fn what_is_exported_reads_back_and_says_what_was_counted() {
+fn exported_metrics_read_back_with_the_counted_values() {
     let text = render(&names(), &gauges(), &reading(), NOW);
     let families = parse(&text).unwrap_or_else(|error| panic!("{error}\n{text}"));
     let front = "node=\"n1\",service=\"shop/web/front\"";

@@ -70,7 +70,7 @@ pub(super) struct Reader {
     log: AsyncFd<FlowLog>,
     counters: LogCounters,
     asks: mpsc::Sender<DaemonQuery>,
-    told: broadcast::Sender<Arc<ObserveReply>>,
+    replies: broadcast::Sender<Arc<ObserveReply>>,
     orders: mpsc::UnboundedSender<ReaderCommand>,
     followers: BTreeMap<u64, FlowsRequest>,
     next: u64,
@@ -93,7 +93,7 @@ impl Reader {
             log: log.watched()?,
             counters,
             asks,
-            told: broadcast::Sender::new(BEHIND),
+            replies: broadcast::Sender::new(BEHIND),
             orders,
             followers: BTreeMap::new(),
             next: 0,
@@ -131,20 +131,20 @@ impl Reader {
                                 }
                             }
                         }
-                        self.tell(&events).await;
+                        self.broadcast_events(&events).await;
                     }
                     Err(error) => {
                         tracing::error!(%error, "the flow log stopped: failed to poll its eBPF ring buffer");
                         return;
                     }
                 },
-                _ = ticks.tick(), if !self.followers.is_empty() => self.tell_lost(),
+                _ = ticks.tick(), if !self.followers.is_empty() => self.broadcast_lost(),
             }
         }
     }
 
-    async fn tell(&self, events: &[ebpf_common::layout::Event]) {
-        if events.is_empty() || self.told.receiver_count() == 0 {
+    async fn broadcast_events(&self, events: &[ebpf_common::layout::Event]) {
+        if events.is_empty() || self.replies.receiver_count() == 0 {
             return;
         }
         let names = names(&self.asks).await;
@@ -155,14 +155,14 @@ impl Reader {
             let time_ms = wall.saturating_sub(ago).as_millis() as u64;
             // Fails only if there is no subscriber.
             let _ = self
-                .told
+                .replies
                 .send(Arc::new(ObserveReply::Flow(Box::new(flow_event(
                     event, &names, time_ms,
                 )))));
         }
     }
 
-    fn tell_lost(&mut self) {
+    fn broadcast_lost(&mut self) {
         let Ok(now) = self.counters.read() else {
             return;
         };
@@ -173,20 +173,20 @@ impl Reader {
         self.lost = now;
         if limited + full > 0 {
             let _ = self
-                .told
+                .replies
                 .send(Arc::new(ObserveReply::Lost { limited, full }));
         }
     }
 
     fn obey(&mut self, order: ReaderCommand) {
         match order {
-            ReaderCommand::Join(wish, reply) => {
-                let joined = self.join(wish);
+            ReaderCommand::Join(request, reply) => {
+                let joined = self.join(request);
                 // If the client is gone, dropping the subscription ends it.
                 let _ = reply.send(joined);
             }
             ReaderCommand::Listen(reply) => {
-                let _ = reply.send(self.told.subscribe());
+                let _ = reply.send(self.replies.subscribe());
             }
             ReaderCommand::Leave(number) => {
                 self.followers.remove(&number);
@@ -200,26 +200,26 @@ impl Reader {
         }
     }
 
-    fn join(&mut self, wish: FlowsRequest) -> Result<FlowSubscription, String> {
+    fn join(&mut self, request: FlowsRequest) -> Result<FlowSubscription, String> {
         if self.followers.len() >= MAX_FOLLOWERS {
             return Err(format!(
                 "{MAX_FOLLOWERS} clients follow the flows of this node already: end one of them"
             ));
         }
-        if wish.sample_every == 0 || wish.per_second == 0 {
+        if request.sample_every == 0 || request.per_second == 0 {
             return Err("--sample and --per-second must be at least 1".to_owned());
         }
         if self.followers.is_empty() {
             self.lost = self.counters.read().unwrap_or_default();
         }
         self.next += 1;
-        self.followers.insert(self.next, wish);
+        self.followers.insert(self.next, request);
         let (sample_every, per_second) = self.sample().map_err(|error| {
             self.followers.remove(&self.next);
             chain(&error)
         })?;
         Ok(FlowSubscription {
-            messages: self.told.subscribe(),
+            messages: self.replies.subscribe(),
             following: ObserveReply::Following {
                 sample_every,
                 per_second,
@@ -231,9 +231,9 @@ impl Reader {
 
     /// Configures the highest rates that any follower requests.
     fn sample(&mut self) -> Result<(u32, u32), DatapathError> {
-        let wishes = self.followers.values();
-        let sample_every = wishes.clone().map(|wish| wish.sample_every).min();
-        let per_second = wishes.map(|wish| wish.per_second).max();
+        let requests = self.followers.values();
+        let sample_every = requests.clone().map(|request| request.sample_every).min();
+        let per_second = requests.map(|request| request.per_second).max();
         let sample = (sample_every.unwrap_or(0), per_second.unwrap_or(0));
         self.log.get_mut().sample(sample.0, sample.1)?;
         Ok(sample)

@@ -36,7 +36,7 @@ const MAX_CLIENTS: usize = 32;
 
 /// Serves until the daemon is gone, which aborts it.
 pub async fn serve(
-    door: NodeSocket,
+    socket: NodeSocket,
     log: FlowLog,
     counters: LogCounters,
     asks: mpsc::Sender<DaemonQuery>,
@@ -55,7 +55,7 @@ pub async fn serve(
     let mut clients = JoinSet::new();
     loop {
         tokio::select! {
-            accepted = door.accept() => match accepted {
+            accepted = socket.accept() => match accepted {
                 Ok(stream) if clients.len() < MAX_CLIENTS => {
                     clients.spawn(serve_one(stream, orders.clone(), asks.clone()));
                 }
@@ -88,8 +88,8 @@ async fn serve_one(
     let mut client = Client { writer };
     let served = if is_root {
         match request(reader).await {
-            Ok((Request::Flows(wish), gone)) => flows(&mut client, wish, gone, &orders).await,
-            Ok((Request::Trace(wish), _)) => trace(&mut client, wish, &orders, &asks).await,
+            Ok((Request::Flows(query), gone)) => flows(&mut client, query, gone, &orders).await,
+            Ok((Request::Trace(query), _)) => trace(&mut client, query, &orders, &asks).await,
             Err(message) => client.say(&ObserveReply::Refused { message }).await,
         }
     } else {
@@ -121,8 +121,8 @@ struct Client {
 
 impl Client {
     /// Writes one line, with a timeout.
-    async fn say(&mut self, said: &ObserveReply) -> io::Result<()> {
-        let mut line = serde_json::to_vec(said).expect("every key is a string");
+    async fn say(&mut self, reply: &ObserveReply) -> io::Result<()> {
+        let mut line = serde_json::to_vec(reply).expect("every key is a string");
         line.push(b'\n');
         timeout(PATIENCE, self.writer.write_all(&line)).await?
     }
@@ -135,13 +135,13 @@ impl Client {
 
 async fn flows(
     client: &mut Client,
-    wish: FlowsRequest,
+    request: FlowsRequest,
     mut gone: OwnedReadHalf,
     orders: &mpsc::UnboundedSender<ReaderCommand>,
 ) -> io::Result<()> {
-    let filter = wish.filter.clone();
+    let filter = request.filter.clone();
     let (sender, receiver) = oneshot::channel();
-    let _ = orders.send(ReaderCommand::Join(wish, sender));
+    let _ = orders.send(ReaderCommand::Join(request, sender));
     let mut joined = match receiver.await {
         Ok(Ok(joined)) => joined,
         Ok(Err(message)) => return client.say(&ObserveReply::Refused { message }).await,
@@ -156,13 +156,13 @@ async fn flows(
             _ = gone.read(&mut nothing) => return Ok(()),
         };
         match received {
-            Ok(said) => {
-                let is_wanted = match &*said {
+            Ok(reply) => {
+                let is_wanted = match &*reply {
                     ObserveReply::Flow(event) => filter.fits(event),
                     _ => true,
                 };
                 if is_wanted {
-                    client.say(&said).await?;
+                    client.say(&reply).await?;
                 }
             }
             Err(broadcast::error::RecvError::Lagged(missed)) => {
@@ -181,12 +181,12 @@ async fn flows(
 
 async fn trace(
     client: &mut Client,
-    wish: TraceRequest,
+    request: TraceRequest,
     orders: &mpsc::UnboundedSender<ReaderCommand>,
     asks: &mpsc::Sender<DaemonQuery>,
 ) -> io::Result<()> {
     let (sender, receiver) = oneshot::channel();
-    let _ = asks.send(DaemonQuery::Trace(wish, sender)).await;
+    let _ = asks.send(DaemonQuery::Trace(request, sender)).await;
     let stopping = || Err("the NetManager is stopping: try again".to_owned());
     let traced = match receiver.await.unwrap_or_else(|_| stopping()) {
         Ok(traced) => traced,
@@ -226,11 +226,11 @@ async fn hops(
     let mut answered = false;
     while !answered {
         match timeout_at(deadline, events.recv()).await {
-            Ok(Ok(said)) => {
-                if let ObserveReply::Flow(event) = &*said
+            Ok(Ok(reply)) => {
+                if let ObserveReply::Flow(event) = &*reply
                     && plan.is_seen_in(event)
                 {
-                    client.say(&said).await?;
+                    client.say(&reply).await?;
                     answered = plan.is_answered_by(event);
                 }
             }

@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_predecessor_gave_is_not_given_again_before_all_let_it_go() {
+    fn a_run_that_a_predecessor_gave_is_not_given_again_before_all_let_it_go() {
         let mut runs = Runs::new(16);
         assert!(runs.adopt(4, 4) && runs.adopt(4, 4));
         assert!(!runs.adopt(6, 4) && !runs.adopt(14, 4));

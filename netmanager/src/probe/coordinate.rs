@@ -40,7 +40,7 @@ pub struct Vivaldi {
     error: f64,
     answers: u32,
     usual_us: f64,
-    told: Option<Coordinate>,
+    published: Option<Coordinate>,
     random: u64,
 }
 
@@ -83,7 +83,7 @@ impl Vivaldi {
             error: 1.0,
             answers: 0,
             usual_us: 0.0,
-            told: None,
+            published: None,
             random: seed,
         }
     }
@@ -112,7 +112,7 @@ impl Vivaldi {
         self.answers = self.answers.saturating_add(1);
         let share = 1.0 / f64::from(self.answers.min(ENOUGH));
         self.usual_us += (rtt - self.usual_us) * share;
-        self.tell()
+        self.publish()
     }
 
     /// The current coordinate, in whole microseconds.
@@ -127,23 +127,23 @@ impl Vivaldi {
 
     /// The published coordinate, which ignores small moves; `None` before enough replies.
     #[must_use]
-    pub fn told(&self) -> Option<Coordinate> {
-        self.told
+    pub fn published(&self) -> Option<Coordinate> {
+        self.published
     }
 
-    fn tell(&mut self) -> bool {
+    fn publish(&mut self) -> bool {
         let now = self.coordinate();
-        let is_news = match &self.told {
+        let is_news = match &self.published {
             None => self.answers >= ENOUGH,
-            Some(told) => {
-                let from = Point::of(told);
+            Some(published) => {
+                let from = Point::of(published);
                 let moved = length(self.now.from(&from)) + (self.now.height - from.height).abs();
                 moved > MOVED_US.max(self.usual_us / MOVED_RATIO)
-                    || told.error_permille.abs_diff(now.error_permille) > SURER_PERMILLE
+                    || published.error_permille.abs_diff(now.error_permille) > SURER_PERMILLE
             }
         };
         if is_news {
-            self.told = Some(now);
+            self.published = Some(now);
         }
         is_news
     }

@@ -15,7 +15,7 @@ fn used(books: &QuotaLedger, counted: &BTreeMap<u32, Account>, kind: usize) -> u
 }
 
 #[test]
-fn what_the_janitor_collects_is_gone_at_once_and_once() {
+fn flows_that_the_janitor_collects_are_subtracted_at_once_and_only_once() {
     let mut books = QuotaLedger::default();
     let counted = account(ACCOUNT_TCP, 10, 4);
     books.begin(counted.clone());
@@ -29,7 +29,7 @@ fn what_the_janitor_collects_is_gone_at_once_and_once() {
 }
 
 #[test]
-fn what_the_map_evicted_is_found_missing_by_a_walk() {
+fn flows_that_the_map_evicted_are_found_missing_by_a_walk() {
     let mut books = QuotaLedger::default();
     let counted = account(ACCOUNT_DATAGRAM, 1000, 0);
     books.begin(counted.clone());

@@ -31,13 +31,13 @@ pub(crate) fn config(data: &[u8]) {
 }
 
 /// One line on the CNI socket, in either direction.
-pub(crate) fn door(data: &[u8]) {
+pub(crate) fn socket(data: &[u8]) {
     if let Some(request) = crate::survives::<Request>(data) {
         match &request {
             Request::Activate { key, .. } | Request::Release { key } | Request::Check { key } => {
                 check_key(key);
             }
-            Request::Reserve(wish) => check_key(&wish.key),
+            Request::Reserve(reserve) => check_key(&reserve.key),
             Request::Gc { keep, .. } => keep.iter().for_each(check_key),
             Request::Status | Request::Lookup { .. } => {}
         }

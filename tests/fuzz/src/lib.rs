@@ -36,7 +36,7 @@ impl Target {
 pub const TARGETS: [Target; 18] = [
     Target::new("address", address::run),
     Target::new("cni_config", cni::config),
-    Target::new("cni_door", cni::door),
+    Target::new("cni_socket", cni::socket),
     Target::new("agent_stream", leads::stream),
     Target::new("backup", requests::backup),
     Target::new("commands", leads::commands),

@@ -111,7 +111,7 @@ impl Faults {
             leads: folder,
             kept: &self.data,
             name: format!("weft-faults-{}", self.seed),
-            told: nemesis.told(),
+            event_log: nemesis.event_log(),
         };
         let seen = crowd.end(outcome, record).await?;
         Ok(Summary {

@@ -24,7 +24,7 @@ use serde_json::Value;
 use tokio::time::Instant;
 use weft_identity::{Credentials, Role};
 use weft_rig::{
-    command::said,
+    command::stdout_of,
     leads::{ADMIN, LeadGroup, NAMES},
 };
 
@@ -45,7 +45,7 @@ const AGAIN: Duration = Duration::from_millis(50);
 #[derive(Debug)]
 pub struct Leads {
     pub group: LeadGroup<PathBuf>,
-    doors: Vec<MemberEndpoint>,
+    endpoints: Vec<MemberEndpoint>,
 }
 
 /// The hosts that the leads run on.
@@ -103,12 +103,12 @@ impl Leads {
         }
         let credentials = Credentials::load(&group.path(ADMIN))?;
         let tls = credentials.client(&[b"h2"], |role| matches!(role, Role::Lead { .. }))?;
-        let door = |address| MemberEndpoint {
+        let endpoint = |address| MemberEndpoint {
             address,
             tls: tls.clone(),
         };
-        let doors = group.addresses.iter().copied().map(door).collect();
-        let mut leads = Self { group, doors };
+        let endpoints = group.addresses.iter().copied().map(endpoint).collect();
+        let mut leads = Self { group, endpoints };
         (0..NAMES.len()).try_for_each(|number| leads.start_again(number))?;
         for number in 0..NAMES.len() {
             leads.await_service(number, APPLICATIONS).await?;
@@ -122,7 +122,7 @@ impl Leads {
         let cert = [
             "cert", "issue", "--ca", "ca", "--role", "agent", "--name", "agent",
         ];
-        said(
+        stdout_of(
             self.group
                 .weft(&cert)
                 .args(["--cluster", cluster, "--out", &out]),
@@ -144,8 +144,8 @@ impl Leads {
     }
 
     #[must_use]
-    pub fn doors(&self) -> &[MemberEndpoint] {
-        &self.doors
+    pub fn endpoints(&self) -> &[MemberEndpoint] {
+        &self.endpoints
     }
 
     #[must_use]
@@ -182,8 +182,8 @@ impl Leads {
     pub async fn lease(&self) -> Result<Duration> {
         let leads = self.get(0, "/v1/leads").await?;
         let leads = leads["items"].as_array().context("a list has items")?;
-        let said = |lead: &Value| lead["timers"]["election_ms"].as_u64();
-        let longest = leads.iter().filter_map(said).max();
+        let election_ms = |lead: &Value| lead["timers"]["election_ms"].as_u64();
+        let longest = leads.iter().filter_map(election_ms).max();
         longest
             .map(Duration::from_millis)
             .context("no lead says how long a lease is")
@@ -191,7 +191,7 @@ impl Leads {
 
     /// GETs `path` from lead `number`.
     pub async fn get(&self, number: usize, path: &str) -> Result<Value> {
-        let connection = self.doors[number].open().await?;
+        let connection = self.endpoints[number].open().await?;
         ask(&connection, "GET", path).await
     }
 
@@ -237,7 +237,7 @@ impl Leads {
 
     /// Transfers leadership.
     pub async fn drain(&self) -> Result<()> {
-        let connection = self.doors[0].open().await?;
+        let connection = self.endpoints[0].open().await?;
         ask(&connection, "POST", "/v1/leads/drain")
             .await
             .map(|_| ())
@@ -245,13 +245,13 @@ impl Leads {
 
     /// Transfers leadership away from `number`, if it leads: `weft lead drain NAME`.
     pub async fn drain_lead(&self, number: usize) -> Result<()> {
-        let connection = self.doors[number].open().await?;
+        let connection = self.endpoints[number].open().await?;
         let path = format!("/v1/leads/{}/drain", NAMES[number]);
         ask(&connection, "POST", &path).await.map(|_| ())
     }
 
     pub async fn delete(&self, names: impl Iterator<Item = &String>) -> Result<()> {
-        let connection = self.doors[0].open().await?;
+        let connection = self.endpoints[0].open().await?;
         let deleted = names.map(|name| {
             let path = format!("/v1/applications/{NAMESPACE}/{name}");
             let connection = &connection;

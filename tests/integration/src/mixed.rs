@@ -76,7 +76,7 @@ struct Upgrade<'a> {
     leads: Leads,
     newer: BTreeSet<usize>,
     began: Instant,
-    told: String,
+    event_log: String,
 }
 
 impl MixedVersionRun {
@@ -102,7 +102,7 @@ impl MixedVersionRun {
             leads,
             newer: BTreeSet::new(),
             began: Instant::now(),
-            told: String::new(),
+            event_log: String::new(),
         };
         let outcome = upgrade.run(&mut crowd).await;
         let (outcome, found) = match outcome {
@@ -113,7 +113,7 @@ impl MixedVersionRun {
             leads: folder,
             kept: &self.data,
             name: format!("weft-mixed-{}", self.seed),
-            told: upgrade.told.clone(),
+            event_log: upgrade.event_log.clone(),
         };
         let seen = crowd.end(outcome, record).await?;
         let (levels, compared) = found.context("an upgrade that fails ends with its error")?;
@@ -149,7 +149,7 @@ impl Upgrade<'_> {
         }
         let since = self.status("log_index").await?;
         self.until("the feature level has risen", PATIENCE, async |this| {
-            Ok((this.said("level").await? == u64::from(LEVEL)).then_some(()))
+            Ok((this.status_field("level").await? == u64::from(LEVEL)).then_some(()))
         })
         .await?;
         let (compared, is_same) = loop {
@@ -170,11 +170,11 @@ impl Upgrade<'_> {
         Ok(((before, u64::from(LEVEL)), compared))
     }
 
-    fn tell(&mut self, what: &str) {
+    fn log(&mut self, what: &str) {
         let line = format!("{:.1?}: {what}", self.began.elapsed());
         println!("{line}");
-        self.told.push_str(&line);
-        self.told.push('\n');
+        self.event_log.push_str(&line);
+        self.event_log.push('\n');
     }
 
     /// Lets the clients work for a while.
@@ -188,7 +188,7 @@ impl Upgrade<'_> {
         }
         let written = crowd.acknowledged() - before;
         ensure!(written > 0, "no write was acknowledged");
-        self.tell(&format!("{written} writes"));
+        self.log(&format!("{written} writes"));
         Ok(())
     }
 
@@ -212,7 +212,7 @@ impl Upgrade<'_> {
         self.leads.exchange(lead, &self.what.newer).await?;
         self.newer.insert(lead);
         self.leads.await_lead(lead).await?;
-        self.tell(&format!("lead {name} is of the newer version"));
+        self.log(&format!("lead {name} is of the newer version"));
         Ok(())
     }
 
@@ -237,19 +237,19 @@ impl Upgrade<'_> {
             true => "newer",
             false => "older",
         };
-        self.tell(&format!("lead {} leads, {version}", NAMES[leader]));
+        self.log(&format!("lead {} leads, {version}", NAMES[leader]));
         Ok(())
     }
 
     /// Reads a number from `weft status`, retrying until a lead answers.
     async fn status(&mut self, name: &str) -> Result<u64> {
-        let said = self.until("a lead says how it is", PATIENCE, async |this| {
-            Ok(Some(this.said(name).await?))
+        let value = self.until("a lead says how it is", PATIENCE, async |this| {
+            Ok(Some(this.status_field(name).await?))
         });
-        said.await
+        value.await
     }
 
-    async fn said(&self, name: &str) -> Result<u64> {
+    async fn status_field(&self, name: &str) -> Result<u64> {
         let status = self.leads.get(0, "/v1/status").await?;
         status[name]
             .as_u64()
@@ -260,7 +260,7 @@ impl Upgrade<'_> {
     async fn compared(&self, since: u64) -> Result<Option<(u64, bool)>> {
         let leads = self.leads.get(0, "/v1/leads").await?;
         let leads = leads["items"].as_array().context("a list has items")?;
-        let said: BTreeSet<_> = leads
+        let checkpoints: BTreeSet<_> = leads
             .iter()
             .map(|lead| {
                 (
@@ -269,11 +269,11 @@ impl Upgrade<'_> {
                 )
             })
             .collect();
-        let entries: BTreeSet<_> = said.iter().map(|(index, _)| *index).collect();
+        let entries: BTreeSet<_> = checkpoints.iter().map(|(index, _)| *index).collect();
         let [Some(entry)] = entries.into_iter().collect::<Vec<_>>()[..] else {
             return Ok(None);
         };
-        Ok((entry > since).then_some((entry, said.len() == 1)))
+        Ok((entry > since).then_some((entry, checkpoints.len() == 1)))
     }
 
     /// Waits until `look` finds something.

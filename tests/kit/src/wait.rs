@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_taken_is_waited_for_again_but_not_for_ever() {
+    fn stolen_time_is_waited_for_again_but_not_for_ever() {
         let second = Duration::from_secs(1);
         for (stolen, stood, want) in [
             (0.0, 0, 1_000),

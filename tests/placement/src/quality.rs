@@ -110,7 +110,7 @@ pub(crate) fn measure(figures: &mut Figures) -> Result<()> {
         }
         mesh.run_agents()?;
         let start = Instant::now();
-        what_if_lost(&mesh, &workload.sites[0].name)?;
+        simulate_loss(&mesh, &workload.sites[0].name)?;
         plan_s = plan_s.max(start.elapsed().as_secs_f64());
     }
     let seeds = SEEDS as f64;
@@ -152,7 +152,7 @@ fn places_in(mesh: &Mesh, workload: &Workload) -> Result<Places> {
         .collect()
 }
 
-fn what_if_lost(mesh: &Mesh, cluster: &Name) -> Result<()> {
+fn simulate_loss(mesh: &Mesh, cluster: &Name) -> Result<()> {
     let scenario = Scenario {
         lost: [cluster.clone()].into(),
         ..Scenario::default()

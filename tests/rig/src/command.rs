@@ -25,7 +25,7 @@ pub fn output(command: &mut Command) -> Result<String> {
 }
 
 /// A command's standard output, as [`filter`] without input.
-pub fn said(command: &mut Command) -> Result<String> {
+pub fn stdout_of(command: &mut Command) -> Result<String> {
     Ok(text(&filter(command, b"")?))
 }
 

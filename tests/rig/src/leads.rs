@@ -9,7 +9,7 @@ use std::{
 
 use anyhow::{Context, Result};
 
-use crate::command::{Process, said};
+use crate::command::{Process, stdout_of};
 
 pub const NAMES: [&str; 3] = ["a", "b", "c"];
 /// The folder of an admin's credentials.
@@ -54,7 +54,7 @@ impl<D: AsRef<Path>> LeadGroup<D> {
             program: program.to_owned(),
             dir,
         };
-        said(group.weft(&["init", "--dir", "ca"]).args(options))?;
+        stdout_of(group.weft(&["init", "--dir", "ca"]).args(options))?;
         for (role, name) in names
             .iter()
             .map(|it| ("lead", *it))
@@ -64,7 +64,7 @@ impl<D: AsRef<Path>> LeadGroup<D> {
                 "cert", "issue", "--ca", "ca", "--role", role, "--name", name,
             ]);
             cert.args((role == "user").then_some("--access=admin"));
-            said(cert.arg(format!("--out={role}-{name}")))?;
+            stdout_of(cert.arg(format!("--out={role}-{name}")))?;
         }
         Ok(group)
     }

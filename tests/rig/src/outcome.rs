@@ -47,8 +47,8 @@ impl Outcome {
 
     /// Checks that either stream has `words`.
     pub fn says(self, words: &str) -> Result<Self> {
-        let is_said = self.stdout.contains(words) || self.stderr.contains(words);
-        ensure!(is_said, "it does not say {words:?}: {self}");
+        let is_printed = self.stdout.contains(words) || self.stderr.contains(words);
+        ensure!(is_printed, "it does not say {words:?}: {self}");
         Ok(self)
     }
 }

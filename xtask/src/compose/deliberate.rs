@@ -99,7 +99,7 @@ pub(super) fn fails_to_update(step: &Step) -> bool {
 fn own_files(probe: &Probe<'_>, answer: &str) -> Option<String> {
     let replaced = probe.last_step(|index, action| match action {
         Action::Restart(service) => probe.is_of(service),
-        Action::Up(_) => index > 0 && probe.docker_said(index - 1, "running").is_empty(),
+        Action::Up(_) => index > 0 && probe.docker_answer(index - 1, "running").is_empty(),
         _ => false,
     })?;
     (probe.storage() == Some(&Storage::Layer)).then(|| without_marks_before(replaced, answer))
@@ -119,10 +119,11 @@ fn further_users(probe: &Probe<'_>, answer: &str) -> Option<String> {
         }
         Action::Up(Some(Edit::Add(_) | Edit::Profile)) => {
             let started = probe.case.steps[index].services().filter(|(id, _)| {
-                let said = |index: usize, kind| probe.docker.0[index].get(&format!("{id} {kind}"));
+                let in_docker =
+                    |index: usize, kind| probe.docker.0[index].get(&format!("{id} {kind}"));
                 id != probe.id
-                    && said(index, "starts").is_some()
-                    && said(index - 1, "running").is_none()
+                    && in_docker(index, "starts").is_some()
+                    && in_docker(index - 1, "running").is_none()
             });
             let mut paths = started.flat_map(|it| it.1.places.values());
             paths.any(|it| matches!(it, Storage::Bind(_)) && places().any(|own| own == it))
@@ -170,17 +171,17 @@ fn user_volume(probe: &Probe<'_>, answer: &str) -> Option<String> {
         mounts && service.has("user")
     }));
     users.first()?;
-    let said = probe.docker_said(probe.index, &format!("{} {}", probe.kind, probe.subject));
-    let mode = probe.docker_said(probe.index, &format!("mode {}", probe.subject));
+    let in_docker = probe.docker_answer(probe.index, &format!("{} {}", probe.kind, probe.subject));
+    let mode = probe.docker_answer(probe.index, &format!("mode {}", probe.subject));
     let is_private = mode.starts_with("file 600 ");
     let is_further =
-        |word: &str| !said.contains(word) && users.iter().any(|(id, _)| is_mark_of(id, word));
+        |word: &str| !in_docker.contains(word) && users.iter().any(|(id, _)| is_mark_of(id, word));
     let words = answer.split(' ').filter(|it| !is_further(it));
     Some(match probe.kind {
         "mode" => without_owner(answer),
         "entries" => Vec::from_iter(words.map(entry_without_owner)).join(" "),
         // Under Docker it cannot read another's private file.
-        _ if is_private && said.is_empty() => String::new(),
+        _ if is_private && in_docker.is_empty() => String::new(),
         _ => Vec::from_iter(words).join(" "),
     })
 }
@@ -215,7 +216,7 @@ fn new_volume(probe: &Probe<'_>, answer: &str) -> Option<String> {
         id == probe.id || (is_shared && service.places.values().any(|it| it == storage))
     }));
     users.retain(|(_, it)| obeys_modes(it));
-    let mode = probe.docker_said(probe.index, &format!("mode {}", probe.subject));
+    let mode = probe.docker_answer(probe.index, &format!("mode {}", probe.subject));
     if users.iter().all(|it| it.1.is_root()) || mode != "directory 755 0:0" {
         return None;
     }
@@ -254,7 +255,7 @@ fn image_files(probe: &Probe<'_>, answer: &str) -> Option<String> {
 }
 
 fn memory(probe: &Probe<'_>, answer: &str) -> Option<String> {
-    let mode = probe.docker_said(probe.index, &format!("mode {}", probe.subject));
+    let mode = probe.docker_answer(probe.index, &format!("mode {}", probe.subject));
     match (probe.kind, probe.subject) {
         ("size", "/dev/shm") => Some(String::new()),
         (_, "/dev/shm" | "/etc/hosts") => None,
@@ -293,15 +294,15 @@ fn mknod(probe: &Probe<'_>, answer: &str) -> Option<String> {
 fn own_name(probe: &Probe<'_>, answer: &str) -> Option<String> {
     let (project, _) = probe.id.split_once('/')?;
     let own = format!("/{project}/");
-    let said = probe.docker_said(probe.index, &format!("dns {}", probe.subject));
+    let in_docker = probe.docker_answer(probe.index, &format!("dns {}", probe.subject));
     let name = probe.subject.trim_end_matches('.');
     let mut services = probe.case.steps[probe.index].services();
     let is_own = services
         .any(|(id, it)| format!("/{id}").starts_with(&own) && it.names.iter().any(|it| it == name));
-    if !is_own || said.split_whitespace().all(|it| it.starts_with(&own)) {
+    if !is_own || in_docker.split_whitespace().all(|it| it.starts_with(&own)) {
         return None;
     }
-    Some(match said.contains(&own) && probe.kind == "dns" {
+    Some(match in_docker.contains(&own) && probe.kind == "dns" {
         true => only(answer, |it| it.starts_with(&own)),
         false => String::new(),
     })
@@ -326,19 +327,19 @@ fn shared_alias(probe: &Probe<'_>, answer: &str) -> Option<String> {
             }
         }
     }
-    let said = probe.docker_said(probe.index, &format!("dns {SHARED_ALIAS}"));
+    let in_docker = probe.docker_answer(probe.index, &format!("dns {SHARED_ALIAS}"));
     match probe.kind {
         "call" => has_exited.then(String::new),
-        "dns" => (networks.len() > 1).then(|| only(answer, |it| said.contains(it))),
+        "dns" => (networks.len() > 1).then(|| only(answer, |it| in_docker.contains(it))),
         _ => None,
     }
 }
 
 /// A name that Docker does not know may lead to a service that the caller reaches anyway.
 fn further_name(probe: &Probe<'_>, _: &str) -> Option<String> {
-    let said = |name: &str| probe.docker_said(probe.index, &format!("dns {name}"));
+    let in_docker = |name: &str| probe.docker_answer(probe.index, &format!("dns {name}"));
     let is_numbered = probe.subject.ends_with("-1");
-    if !matches!(probe.kind, "call" | "dns") || !said(probe.subject).is_empty() {
+    if !matches!(probe.kind, "call" | "dns") || !in_docker(probe.subject).is_empty() {
         return None;
     }
     let mut services = probe.case.steps[probe.index].services();
@@ -346,7 +347,7 @@ fn further_name(probe: &Probe<'_>, _: &str) -> Option<String> {
         true => {
             service.has("container_name")
                 && probe.subject == format!("{}-1", id.replace('/', "-"))
-                && said(&service.names[0]).contains(&id)
+                && in_docker(&service.names[0]).contains(&id)
         }
         false => probe.subject == "linked" && !probe.service.has("links"),
     });
@@ -371,7 +372,7 @@ impl Probe<'_> {
         match (self.kind, self.storage()) {
             ("starts", _) if step == self.index => Some(String::new()),
             // Its traces are in /dev/shm, and a restart after a crash runs no hook.
-            ("post_start", _) if self.docker_said(self.index, "post_start").is_empty() => {
+            ("post_start", _) if self.docker_answer(self.index, "post_start").is_empty() => {
                 Some(String::new())
             }
             (_, Some(Storage::Layer | Storage::Memory)) => Some(without_marks_before(step, answer)),
@@ -386,7 +387,7 @@ impl Probe<'_> {
         }
     }
 
-    fn docker_said(&self, index: usize, probe: &str) -> &str {
+    fn docker_answer(&self, index: usize, probe: &str) -> &str {
         let answer = self.docker.0[index].get(&format!("{} {probe}", self.id));
         answer.map_or("", String::as_str)
     }

@@ -163,8 +163,8 @@ impl Platform for Engine {
             _ => command.args(["up", "--detach", "--remove-orphans"]),
         };
         let output = logged(&mut command, root)?;
-        let said = String::from_utf8_lossy(&output.stderr);
-        let last = said.lines().last().unwrap_or_default();
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        let last = stderr.lines().last().unwrap_or_default();
         ensure!(output.status.success(), "{last}");
         Ok(None)
     }

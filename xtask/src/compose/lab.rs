@@ -121,9 +121,9 @@ impl Platform for Lab {
         if is_accepted || matches!(output.status.code(), Some(0 | INCOMPLETE)) {
             return Ok(None);
         }
-        let said = String::from_utf8_lossy(&output.stderr);
-        let refusal = said.lines().find(|it| it.starts_with("refused:"));
-        let last = said.lines().last().unwrap_or_default();
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        let refusal = stderr.lines().find(|it| it.starts_with("refused:"));
+        let last = stderr.lines().last().unwrap_or_default();
         Ok(Some(refusal.context(last.to_owned())?.to_owned()))
     }
 
@@ -148,8 +148,8 @@ impl Platform for Lab {
 
 /// Whether a command has lost the lead, which a busy machine can starve for longer than a handshake may take.
 fn has_timed_out(output: &Output) -> bool {
-    let said = String::from_utf8_lossy(&output.stderr);
-    let (_, error) = said.split_once("error: ").unwrap_or(("", &said));
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    let (_, error) = stderr.split_once("error: ").unwrap_or(("", &stderr));
     output.status.code() == Some(1)
         && (error.contains("no handshake") || error.contains("timed out"))
 }
@@ -162,8 +162,8 @@ fn is_under_way(output: &Output) -> bool {
         "its readiness probe fails: \"/bin/sh\"",
         "it has not completed yet",
     ];
-    let said = String::from_utf8_lossy(&output.stderr);
-    let (_, rest) = said.split_once("error: ").unwrap_or_default();
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    let (_, rest) = stderr.split_once("error: ").unwrap_or_default();
     let mut waiting = rest.lines().filter(|it| it.starts_with("  default/"));
     waiting.any(|line| FINAL.iter().all(|it| !line.contains(it)))
 }
@@ -184,7 +184,7 @@ fn until_served(mut run: impl FnMut() -> Result<Output>) -> Result<Output> {
 /// The output of a command that must succeed. Its notes are not shown.
 fn answer(command: &mut Command) -> Result<String> {
     let output = until_served(|| capture(command))?;
-    let said = String::from_utf8_lossy(&output.stderr);
-    ensure!(output.status.success(), "{}", said.trim());
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    ensure!(output.status.success(), "{}", stderr.trim());
     Ok(String::from_utf8(output.stdout)?)
 }

@@ -258,9 +258,9 @@ impl<'a> Play<'a> {
                 match event {
                     Event::Started => starts += 1,
                     // Compose orders stops only in `down`.
-                    Event::Said((probe, _))
+                    Event::Reported((probe, _))
                         if probe.starts_with("stop ") && step.action != Action::Down => {}
-                    Event::Said((probe, answer)) => add(&id, probe, answer.clone()),
+                    Event::Reported((probe, answer)) => add(&id, probe, answer.clone()),
                 }
             }
             for (probe, count) in [("starts", starts), ("running", puppets.running(&id).len())] {
@@ -311,7 +311,7 @@ fn waited_for<'a>(
         let mut earlier = events[..start].iter().filter(|it| it.0 == other);
         earlier.any(|(_, event)| match event {
             Event::Started => *condition == "service_healthy",
-            Event::Said((probe, _)) => {
+            Event::Reported((probe, _)) => {
                 probe == "exit" && *condition == "service_completed_successfully"
             }
         })

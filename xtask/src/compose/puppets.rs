@@ -35,7 +35,7 @@ pub(super) type Reading = (String, String);
 #[derive(Clone, Debug)]
 pub(super) enum Event {
     Started,
-    Said(Reading),
+    Reported(Reading),
 }
 
 /// The programs that run from the images of one side.
@@ -167,7 +167,7 @@ impl Puppets {
             let reading = line.get(2..).and_then(|it| it.split_once('\t'));
             match reading.map(|(probe, answer)| (probe.to_owned(), answer.to_owned())) {
                 Some(reading) if line.starts_with('!') => {
-                    let event = (id.to_owned(), Event::Said(reading));
+                    let event = (id.to_owned(), Event::Reported(reading));
                     self.state().events.push(event);
                 }
                 None if !is_attached => is_attached = true,

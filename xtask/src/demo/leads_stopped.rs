@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_lost_and_what_is_new_is_named() {
+    fn lost_and_new_entries_are_named() {
         let known = |entries: &[(&str, &str)]| -> StateSummary {
             entries
                 .iter()

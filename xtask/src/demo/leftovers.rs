@@ -82,7 +82,7 @@ fn inventory() -> Vec<String> {
     lines.extend(
         LISTINGS
             .iter()
-            .flat_map(|(program, args)| said(program, args)),
+            .flat_map(|(program, args)| output_lines(program, args)),
     );
     lines.extend(mounts());
     lines.extend(below(Path::new("/sys/fs/bpf"), 4));
@@ -128,7 +128,7 @@ fn mounts() -> Vec<String> {
     text.lines().filter_map(point).collect()
 }
 
-fn said(program: &str, args: &[&str]) -> Vec<String> {
+fn output_lines(program: &str, args: &[&str]) -> Vec<String> {
     let output = Command::new(program).args(args).output();
     let text = output.map(|output| output.stdout).unwrap_or_default();
     String::from_utf8_lossy(&text)

@@ -10,7 +10,7 @@ use std::{
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use serde_json::Value;
-use weft_rig::{command::said, outcome::Outcome, wait::wait};
+use weft_rig::{command::stdout_of, outcome::Outcome, wait::wait};
 
 /// The CLI's machine, which keeps its network whatever is killed.
 const DESK: &str = "lead-a";
@@ -46,9 +46,9 @@ impl Mesh {
         let weft = PathBuf::from(command.get_program());
         command.args(["lab", "up", "--json"]).args(options);
         command.args((!stays).then(|| format!("--owner={}", std::process::id())));
-        let said: Value = serde_json::from_str(&output(&mut command)?)?;
+        let printed: Value = serde_json::from_str(&output(&mut command)?)?;
         let named = |field: &str| {
-            let name = said[field].as_str();
+            let name = printed[field].as_str();
             name.with_context(|| format!("weft lab up said no {field}"))
         };
         Ok(Self {
@@ -128,8 +128,9 @@ Lab {id} stays up. Try next:
 
     /// Runs a program on a machine or in a pod that answers with JSON.
     pub(crate) fn exec(&self, place: &str, args: &[&str]) -> Result<Value> {
-        let said = self.say(place, args)?;
-        serde_json::from_str(&said).with_context(|| format!("{} answered no JSON", args.join(" ")))
+        let printed = self.say(place, args)?;
+        serde_json::from_str(&printed)
+            .with_context(|| format!("{} answered no JSON", args.join(" ")))
     }
 
     /// `weft ARGS -o json`.
@@ -326,7 +327,7 @@ pub(crate) fn text<'a>(thing: &'a Value, field: &str) -> &'a str {
 }
 
 fn output(command: &mut Command) -> Result<String> {
-    said(command).map_err(|error| {
+    stdout_of(command).map_err(|error| {
         let args = Vec::from_iter(command.get_args().map(|it| it.to_string_lossy()));
         anyhow!("weft {}: {error:#}", args.join(" "))
     })

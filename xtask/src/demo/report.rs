@@ -18,7 +18,7 @@ const INDENT: usize = 17;
 pub(crate) struct Report {
     start: Instant,
     json: bool,
-    told: Mutex<Transcript>,
+    transcript: Mutex<Transcript>,
 }
 
 #[derive(Debug, Default)]
@@ -45,13 +45,13 @@ impl Report {
         Self {
             start: Instant::now(),
             json,
-            told: Mutex::default(),
+            transcript: Mutex::default(),
         }
     }
 
     /// Begins a step.
     pub(crate) fn step(&self, title: &str) {
-        self.told().step = title.to_owned();
+        self.transcript().step = title.to_owned();
         self.say(&format!("--- {title}"));
     }
 
@@ -59,15 +59,15 @@ impl Report {
     pub(crate) fn say(&self, line: &str) {
         let line = format!("{:>6.1} s  {line}", self.start.elapsed().as_secs_f64());
         let line = line.lines().map(wrap).collect::<Vec<_>>().join("\n");
-        let mut told = self.told();
-        if !told.quiet {
+        let mut transcript = self.transcript();
+        if !transcript.quiet {
             if self.json {
                 eprintln!("{line}");
             } else {
                 println!("{line}");
             }
         }
-        told.lines.extend(line.lines().map(str::to_owned));
+        transcript.lines.extend(line.lines().map(str::to_owned));
     }
 
     /// Claims something: `Ok` with the figures, or `Err` with what was seen instead.
@@ -80,9 +80,9 @@ impl Report {
         let colon = if seen.is_empty() { "" } else { ": " };
         self.say(&format!("{sign} {claim}{colon}{seen}"));
         let at_ms = u64::try_from(self.start.elapsed().as_millis()).unwrap_or(u64::MAX);
-        let mut told = self.told();
-        let step = told.step.clone();
-        told.claims.push(Claim {
+        let mut transcript = self.transcript();
+        let step = transcript.step.clone();
+        transcript.claims.push(Claim {
             step,
             claim: claim.to_owned(),
             held,
@@ -102,42 +102,45 @@ impl Report {
 
     /// The claims that did not hold.
     pub(crate) fn failed(&self) -> Vec<String> {
-        let told = self.told();
-        let failed = told.claims.iter().filter(|claim| !claim.held);
+        let transcript = self.transcript();
+        let failed = transcript.claims.iter().filter(|claim| !claim.held);
         failed.map(|claim| claim.claim.clone()).collect()
     }
 
     /// Prints the sum, as JSON where that was asked for.
     pub(crate) fn print(&self) {
-        let told = self.told();
-        let held = told.claims.iter().filter(|claim| claim.held).count();
+        let transcript = self.transcript();
+        let held = transcript.claims.iter().filter(|claim| claim.held).count();
         let took = self.start.elapsed();
         if self.json {
             let took_ms = u64::try_from(took.as_millis()).unwrap_or(u64::MAX);
-            println!("{:#}", json!({ "claims": told.claims, "took_ms": took_ms }));
+            println!(
+                "{:#}",
+                json!({ "claims": transcript.claims, "took_ms": took_ms })
+            );
         } else {
             // Again, because logs may have pushed them off the screen.
-            for it in told.claims.iter().filter(|claim| !claim.held) {
+            for it in transcript.claims.iter().filter(|claim| !claim.held) {
                 println!("FAILED {}: {}", it.claim, it.seen);
             }
-            let all = told.claims.len();
+            let all = transcript.claims.len();
             println!("{held} of {all} claims held, {:.1} s", took.as_secs_f64());
         }
     }
 
     /// Whether lines are only kept, because something else draws the screen.
     pub(crate) fn set_quiet(&self, quiet: bool) {
-        self.told().quiet = quiet;
+        self.transcript().quiet = quiet;
     }
 
     /// The latest output lines.
     pub(crate) fn last(&self, count: usize) -> Vec<String> {
-        let told = self.told();
-        told.lines[told.lines.len().saturating_sub(count)..].to_vec()
+        let transcript = self.transcript();
+        transcript.lines[transcript.lines.len().saturating_sub(count)..].to_vec()
     }
 
-    fn told(&self) -> std::sync::MutexGuard<'_, Transcript> {
-        self.told
+    fn transcript(&self) -> std::sync::MutexGuard<'_, Transcript> {
+        self.transcript
             .lock()
             .unwrap_or_else(std::sync::PoisonError::into_inner)
     }

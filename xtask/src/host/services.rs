@@ -7,7 +7,7 @@ use std::{
     process::{self, Command},
 };
 
-use weft_rig::command::said;
+use weft_rig::command::stdout_of;
 
 /// Packages consult this script before starting a service; exit code 101 forbids it (Debian Policy, section 9.3.3.1).
 const POLICY: &str = "/usr/sbin/policy-rc.d";
@@ -53,7 +53,7 @@ impl ServiceStartBlocker {
                 ["systemctl", "disable", package],
                 ["update-rc.d", package, "disable"],
             ] {
-                let _ = said(Command::new(command[0]).args(&command[1..]));
+                let _ = stdout_of(Command::new(command[0]).args(&command[1..]));
             }
         }
     }

@@ -10,7 +10,7 @@ use std::{
 use anyhow::{Context, Result, anyhow};
 use serde_json::{Value, json};
 use weft_rig::{
-    command::{filter, said, text},
+    command::{filter, stdout_of, text},
     wait::poll,
 };
 
@@ -152,7 +152,7 @@ impl Cluster {
         let mut command = Command::new("ip");
         let router = format!("k8s-{}-router", self.name);
         command.args(["-n", &router, "link", "set", "dev", "wan", state]);
-        said(&mut command).map(drop)
+        stdout_of(&mut command).map(drop)
     }
 
     fn script(&self, script: &str, args: &[&str]) -> Result<()> {
@@ -165,7 +165,7 @@ impl Cluster {
             .env("K8S_RESERVED_CPU", format!("{}m", self.reserved_mcpu))
             .env("K8S_NETWORK", self.network.script)
             .env("K8S_NETWORK_BIN", &self.network.programs);
-        said(&mut command)
+        stdout_of(&mut command)
             .map(drop)
             .with_context(|| format!("{script} {}", self.name))
     }
@@ -213,13 +213,13 @@ impl Cluster {
     pub(super) fn exec(&self, pod: &str, script: &str) -> Result<String> {
         let mut command = self.program("kubectl", &format!("-n shop exec {pod} -- sh -c"));
         command.arg(script);
-        said(&mut command).with_context(|| format!("{script} in {pod}"))
+        stdout_of(&mut command).with_context(|| format!("{script} in {pod}"))
     }
 
     pub(super) fn helm(&self, line: &str) -> Result<String> {
         let mut command = self.program("helm", line);
         command.current_dir(work_dir());
-        said(&mut command).with_context(|| format!("helm {line}"))
+        stdout_of(&mut command).with_context(|| format!("helm {line}"))
     }
 
     /// Runs `weft` beside a lead, with `input` on its standard input.
@@ -248,7 +248,7 @@ impl Cluster {
         command
             .args([&self.name, machine, "bash", "-ec", script])
             .env("K8S_BIN", &self.programs);
-        said(&mut command).with_context(|| format!("{script} on {machine}"))
+        stdout_of(&mut command).with_context(|| format!("{script} on {machine}"))
     }
 }
 

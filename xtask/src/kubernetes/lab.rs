@@ -4,7 +4,7 @@ use std::{fs, process::Command, rc::Rc};
 
 use anyhow::Result;
 use serde_json::Value;
-use weft_rig::command::said;
+use weft_rig::command::stdout_of;
 
 use super::{cluster::Cluster, image::WEFT, sites::Sites, testbed::PATIENCE};
 use crate::demo::mesh::Mesh;
@@ -27,7 +27,7 @@ impl Sites {
         let mesh = Mesh::up_by(Command::new(&weft), &options, false)?;
         let mut load = Command::new(weft);
         load.args(["image", "load", "--lab", mesh.id()]);
-        said(load.arg(self.folder.join("weft.tar")))?;
+        stdout_of(load.arg(self.folder.join("weft.tar")))?;
         Ok(mesh)
     }
 
@@ -37,7 +37,7 @@ impl Sites {
             .step("a Kubernetes cluster joins the lab's mesh");
         let cluster = self.up(KUBERNETES, 0)?;
         let router = format!("weft-{}-router-cloud", mesh.id());
-        said(
+        stdout_of(
             Command::new("sh")
                 .args(["-ec", CABLE])
                 .env("ROUTER", router),

@@ -11,7 +11,7 @@ use std::{
 
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
-use weft_rig::command::said;
+use weft_rig::command::stdout_of;
 
 use super::{
     cluster::{Cluster, wait},
@@ -86,7 +86,7 @@ impl Sites {
         let rule = format!(
             "netns exec k8s-{name}-router nft insert rule inet router through meta l4proto udp drop"
         );
-        said(Command::new("ip").args(rule.split(' '))).map(drop)
+        stdout_of(Command::new("ip").args(rule.split(' '))).map(drop)
     }
 
     /// Runs a script as a reader of the manual would.
@@ -99,7 +99,7 @@ impl Sites {
         command
             .env("KUBECONFIG", Vec::from_iter(configs).join(":"))
             .envs(&*self.addresses.borrow());
-        said(&mut command)
+        stdout_of(&mut command)
     }
 
     /// The items of a list, by the current context.

@@ -12,7 +12,7 @@ use std::{
 
 use anyhow::{Result, ensure};
 use serde_json::Value;
-use weft_rig::command::said;
+use weft_rig::command::stdout_of;
 
 use super::{
     cluster::{Cluster, NODES, PodNetwork, wait, work_dir},
@@ -139,7 +139,7 @@ impl Testbed {
         command
             .env("KUBECONFIG", self.kubeconfig())
             .env("LEADS", leads);
-        said(&mut command)
+        stdout_of(&mut command)
     }
 
     /// Runs the manual's next block under a heading.

@@ -76,7 +76,7 @@ fn steps(mesh: &Mesh, report: &Report, limits: Limits) -> Result<()> {
         let since = |[a, b]: Pair<'_>| starts[a].max(starts[b]) + pause;
         servers.flow_within(limits.start, &pairs, since)
     });
-    told(mesh, report, &servers);
+    check_relayed_pairs(mesh, report, &servers);
 
     report.step("faults");
     let of = |name: &str| -> Vec<Pair<'_>> {
@@ -154,7 +154,7 @@ fn settled(mesh: &Mesh, pairs: &[Pair<'_>]) -> Result<String> {
 }
 
 /// Checks that each command shows the relayed pairs.
-fn told(mesh: &Mesh, report: &Report, servers: &Servers<'_>) {
+fn check_relayed_pairs(mesh: &Mesh, report: &Report, servers: &Servers<'_>) {
     report.check("get nodes gives reasons, ways out and the relay", || {
         let paths = Paths::read(mesh)?;
         for (pair, cause) in [
@@ -194,8 +194,8 @@ fn told(mesh: &Mesh, report: &Report, servers: &Servers<'_>) {
             let socket = mesh.dir().join(format!("node/{from}/observe.sock"));
             let (socket, to) = (socket.display(), servers.address(to));
             let line = format!("weft trace --from node --to {to} --socket {socket}");
-            let said = mesh.say(from, &line.split(' ').collect::<Vec<_>>())?;
-            ensure!(said.contains(state), "not {state}: {said}");
+            let output = mesh.say(from, &line.split(' ').collect::<Vec<_>>())?;
+            ensure!(output.contains(state), "not {state}: {output}");
         }
         Ok("")
     });

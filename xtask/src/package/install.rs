@@ -14,7 +14,7 @@ use std::{
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use clap::ValueEnum;
-use weft_rig::command::{output, said};
+use weft_rig::command::{output, stdout_of};
 
 use crate::{build, demo::report::Report, host, manual::Manual};
 
@@ -153,7 +153,7 @@ impl Drop for Hosts {
 /// Runs shell commands on a host and returns their output; each must succeed.
 pub(crate) fn on(host: &str, commands: &str) -> Result<String> {
     let shell = ["timeout", "120", "bash", "-exc", commands];
-    said(script().args(["on", host]).args(shell)).map_err(|error| anyhow!("{host}: {error:#}"))
+    stdout_of(script().args(["on", host]).args(shell)).map_err(|error| anyhow!("{host}: {error:#}"))
 }
 
 pub(crate) fn script() -> Command {

@@ -24,8 +24,8 @@ pub(super) fn show(mesh: &Mesh, report: &Report) -> Result<()> {
     report.step("redis reaches its client limit and fails its readiness probe");
     let address = vip(&mesh.get("services")?, REDIS.service, "balanced", 4)?.to_string();
     let script = ["timeout", "120", "sh", "-c", AT_ITS_LIMIT, "sh", &address];
-    let kept = mesh.say(USER, &script).and_then(|said| {
-        let lines: Vec<_> = said.lines().collect();
+    let kept = mesh.say(USER, &script).and_then(|output| {
+        let lines: Vec<_> = output.lines().collect();
         ensure!(
             matches!(lines[..], [before, "OK", after, "OK"] if before == after),
             "its client got {lines:?}"

@@ -57,13 +57,13 @@ pub(super) fn show(mesh: &Mesh, report: &Report, packaging: Packaging) -> Result
     })?;
     fs::remove_file(&going).context("failed to end the request")?;
     let output = client.wait_with_output()?;
-    let said = String::from_utf8_lossy(&output.stdout);
+    let stdout = String::from_utf8_lossy(&output.stdout);
     report.claim(
         "nginx: the old instance answers it after its stop signal",
-        match said.starts_with("HTTP/1.1 200") {
+        match stdout.starts_with("HTTP/1.1 200") {
             true => Ok(""),
             false => Err(format!(
-                "the client got {said:?} and ended with {}: {}",
+                "the client got {stdout:?} and ended with {}: {}",
                 output.status,
                 String::from_utf8_lossy(&output.stderr).trim()
             )),

@@ -61,8 +61,8 @@ fn ask(mesh: &Mesh, of: &Software, at: IpAddr) -> Result<()> {
         ensure!(of == &POSTGRES, "nobody knows how to ask {}", of.name);
         (["pg_isready", "-q", "-h", &host], "")
     };
-    let said = mesh.say(USER, &question)?;
-    ensure!(said.trim() == answer, "it answers {said:?}");
+    let output = mesh.say(USER, &question)?;
+    ensure!(output.trim() == answer, "it answers {output:?}");
     Ok(())
 }
 

@@ -179,8 +179,8 @@ fn healthy(Stage { mesh, .. }: Stage<'_>) -> Result<()> {
 /// Reads the nodes' logs, because an ejection may be shorter than a report's interval.
 pub(super) fn never_ejected(mesh: &Mesh) -> Result<()> {
     for log in fs::read_dir(mesh.dir().join("log"))? {
-        let said = fs::read_to_string(log?.path())?;
-        let ejection = said.lines().find(|it| it.contains("ejected a backend"));
+        let text = fs::read_to_string(log?.path())?;
+        let ejection = text.lines().find(|it| it.contains("ejected a backend"));
         ensure!(ejection.is_none(), "{ejection:?}");
     }
     Ok(())

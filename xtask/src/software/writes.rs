@@ -59,11 +59,11 @@ impl Writes {
     }
 
     pub(super) fn acknowledged(&self) -> Result<u64> {
-        let said = self.client.output()?;
+        let output = self.client.output()?;
         if self.of == &REDIS {
-            counted(&said)
+            counted(&output)
         } else {
-            Ok(committed(&said))
+            Ok(committed(&output))
         }
     }
 
@@ -104,10 +104,10 @@ impl Writes {
 }
 
 /// Counts the acknowledged increments of a counter. A counter that goes back has lost writes.
-fn counted(said: &str) -> Result<u64> {
+fn counted(output: &str) -> Result<u64> {
     let mut last = 0;
     let mut count = 0;
-    for value in said.lines().filter_map(|line| line.parse::<u64>().ok()) {
+    for value in output.lines().filter_map(|line| line.parse::<u64>().ok()) {
         if value <= last {
             bail!("the counter was {last}, and then {value}: writes were lost");
         }
@@ -118,8 +118,9 @@ fn counted(said: &str) -> Result<u64> {
 }
 
 /// Sums the transactions that pgbench committed.
-fn committed(said: &str) -> u64 {
-    said.lines()
+fn committed(output: &str) -> u64 {
+    output
+        .lines()
         .filter_map(|line| line.strip_prefix(COMMITTED)?.parse::<u64>().ok())
         .sum()
 }
@@ -137,7 +138,7 @@ mod tests {
 
     #[test]
     fn transactions_of_all_runs_add_up() {
-        let said = format!("{COMMITTED}12\ntps = 5\nRun was aborted\n{COMMITTED}30\n");
-        assert_eq!(committed(&said), 42);
+        let output = format!("{COMMITTED}12\ntps = 5\nRun was aborted\n{COMMITTED}30\n");
+        assert_eq!(committed(&output), 42);
     }
 }

@@ -15,12 +15,12 @@ mod conntrack;
 mod events;
 mod filter;
 mod firewall;
-mod forwarder;
 mod forwarding;
 mod host;
 mod kernel;
 mod mount;
 mod node;
+mod port_relays;
 mod ports;
 mod program;
 pub(crate) mod relay;
@@ -44,7 +44,9 @@ use control_model::{
 };
 use tokio::sync::{mpsc, watch};
 
-pub use self::{forwarder::Forwarder, mount::mount_resolv_conf, node::Settings, state::Instance};
+pub use self::{
+    mount::mount_resolv_conf, node::Settings, port_relays::PortRelays, state::Instance,
+};
 use self::{
     node::{Node, Order},
     session::Warnings,

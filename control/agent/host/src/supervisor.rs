@@ -289,11 +289,11 @@ impl Supervisor {
 
     /// Gives a forwarder its new targets. One that an agent of 0.5.0 has started reads no file, and must start again.
     fn retarget(&mut self, before: &Run) {
-        let is_told = match self.pod.has_targets() {
+        let is_updated = match self.pod.has_targets() {
             true => self.pod.write_targets(&self.record.run).is_ok(),
             false => self.record.run.runtime.external == before.runtime.external,
         };
-        if !is_told {
+        if !is_updated {
             let reason = "its target has changed".to_owned();
             self.lifecycle.on(Event::Outdated(reason), Instant::now());
         }

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!  run, stop, forget --> orders --.
-//!  API server --watches--> observed.rs --+--> fleet.rs (what next, without I/O) --> actions.rs --> API server
+//!  API server --watches--> observed.rs --+--> pod_plan.rs (what next, without I/O) --> actions.rs --> API server
 //!                                        '--> statuses, nodes, which pod is which instance
 //! ```
 //!
@@ -40,7 +40,7 @@ use self::{
         prefixes,
         usage::{self, PodMetrics},
     },
-    fleet::Order,
+    pod_plan::Order,
     ports::PortPublisher,
     workloads::{
         autoscalers,
@@ -57,12 +57,12 @@ mod cluster;
 mod controller;
 mod credentials;
 mod election;
-mod fleet;
 mod informers;
 pub mod lead_addresses;
 pub mod manifest;
 mod metadata;
 pub mod multus;
+mod pod_plan;
 mod ports;
 pub mod preflight;
 mod workloads;

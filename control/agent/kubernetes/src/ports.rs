@@ -6,7 +6,7 @@
 //!
 //! A Service has no selector; its EndpointSlices hold the VIP. `externalTrafficPolicy: Cluster` makes kube-proxy
 //! masquerade, which gives the packet the node endpoint's address, the only source that the datapath accepts there.
-//! Other implementations of Services need pods as endpoints: `forwarders.rs`.
+//! Other implementations of Services need pods as endpoints: `relay_pods.rs`.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -24,8 +24,8 @@ use tokio::{
 };
 use weft_agent_driver::{Hosts, update};
 
-pub use self::forwarders::forwarded_ports;
 use self::objects::{PUBLISHED, PortObjects};
+pub use self::relay_pods::forwarded_ports;
 use crate::{
     api::{
         request::ANSWER,
@@ -34,9 +34,9 @@ use crate::{
     cluster::{hosts::Machines, namespaces::OpenNamespaces, observed::follow},
 };
 
-mod forwarders;
 mod objects;
 mod probe;
+mod relay_pods;
 #[cfg(test)]
 mod tests;
 
@@ -45,7 +45,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(5);
 const MAX_PROBES: usize = 256;
 
 enum Change {
-    Forwarder(Box<Event<Pod>>),
+    RelayPod(Box<Event<Pod>>),
     Service(Box<Event<Service>>),
     Slice(Box<Event<EndpointSlice>>),
 }
@@ -66,8 +66,8 @@ impl PortPublisher {
         let mut changes = stream::select_all([
             follow(
                 Api::default_namespaced(client()),
-                forwarders::SELECTOR,
-                |it| Change::Forwarder(Box::new(it)),
+                relay_pods::SELECTOR,
+                |it| Change::RelayPod(Box::new(it)),
             ),
             follow(Api::all(client()), PUBLISHED, |it| {
                 Change::Service(Box::new(it))
@@ -86,7 +86,7 @@ impl PortPublisher {
             let machines = self.machines.borrow_and_update().clone();
             let mut due = None;
             if let Some(wanted) = &wanted {
-                match timeout(ANSWER, objects.forwarders.assign(&self.client, wanted)).await {
+                match timeout(ANSWER, objects.relay_pods.assign(&self.client, wanted)).await {
                     Ok(Ok(())) => {
                         queue.set(objects.writes(wanted, &open), Instant::now());
                         objects.note(queue.flush(&writer).await);
@@ -111,7 +111,7 @@ impl PortPublisher {
             update(&self.hosts, hosts);
             tokio::select! {
                 Some(change) = changes.next() => match change {
-                    Ok(Change::Forwarder(event)) => objects.forwarders.pods.take(*event, forwarders::pod),
+                    Ok(Change::RelayPod(event)) => objects.relay_pods.pods.take(*event, relay_pods::pod),
                     Ok(Change::Service(event)) => objects.services.take(*event, objects::service),
                     Ok(Change::Slice(event)) => objects.slices.take(*event, objects::slice),
                     Err(error) => tracing::warn!(

@@ -54,9 +54,9 @@ impl Enrolment {
     /// Serves until it is dropped.
     pub(crate) async fn serve(self, listener: TcpListener, tls: Arc<ServerConfig>) {
         let (sender, receiver) = mpsc::channel(8);
-        let door = EnrolDoorServer::new(self).max_decoding_message_size(MESSAGE_LIMIT);
+        let service = EnrolDoorServer::new(self).max_decoding_message_size(MESSAGE_LIMIT);
         let serving = Server::builder()
-            .add_service(door)
+            .add_service(service)
             .serve_with_incoming(ReceiverStream::new(receiver));
         let accepting = async move {
             let slots = Arc::new(Semaphore::new(CALLERS));
@@ -120,8 +120,8 @@ impl Enrolment {
                     request: request.to_owned(),
                     is_renewable: false,
                 };
-                let mut door = RenewDoorClient::new(channel);
-                Ok::<_, Status>(door.sign_node(request).await?.into_inner().chain)
+                let mut client = RenewDoorClient::new(channel);
+                Ok::<_, Status>(client.sign_node(request).await?.into_inner().chain)
             };
             match timeout(ANSWER, asked).await {
                 Ok(Ok(chain)) => return Ok(chain),

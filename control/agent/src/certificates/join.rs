@@ -252,12 +252,12 @@ async fn ask(
             };
         }
     };
-    let mut door = JoinDoorClient::new(channel).max_decoding_message_size(MESSAGE_LIMIT);
+    let mut client = JoinDoorClient::new(channel).max_decoding_message_size(MESSAGE_LIMIT);
     let join = request.clone();
     let asked = async {
         match node.map(str::to_owned) {
-            Some(node) => door.join_node(NodeJoinRequest { node, join }).await,
-            None => door.join(join).await,
+            Some(node) => client.join_node(NodeJoinRequest { node, join }).await,
+            None => client.join(join).await,
         }
     };
     match timeout(ANSWER, asked).await {

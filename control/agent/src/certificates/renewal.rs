@@ -138,7 +138,7 @@ impl Renewal {
     }
 
     async fn ask(&self, lead: &HostPort) -> Result<CertificateInfo, RenewalError> {
-        let wish = KeyRequest::new(&self.credentials.identity.to_string())?;
+        let key_request = KeyRequest::new(&self.credentials.identity.to_string())?;
         let alpn = if self.credentials.shown().expires_in().is_zero() {
             RENEW_ALPN
         } else {
@@ -150,7 +150,7 @@ impl Renewal {
         )
         .await?;
         let request = RenewRequest {
-            request: wish.request,
+            request: key_request.request,
             keeps_issue_time: true,
         };
         let asked = async {
@@ -165,14 +165,15 @@ impl Renewal {
         let chain = answer.into_inner().chain;
         let fresh = self
             .credentials
-            .check_next(chain.clone().into(), wish.key.clone().into())
+            .check_next(chain.clone().into(), key_request.key.clone().into())
             .map_err(RenewalError::Unusable)?;
         #[cfg(feature = "kubernetes")]
         if let Some(secret) = &self.secret {
-            weft_agent_kubernetes::keep_credentials(secret, &chain, &wish.key).await?;
+            weft_agent_kubernetes::keep_credentials(secret, &chain, &key_request.key).await?;
             return Ok(fresh);
         }
-        self.credentials.replace(chain.into(), wish.key.into())?;
+        self.credentials
+            .replace(chain.into(), key_request.key.into())?;
         Ok(fresh)
     }
 }
@@ -208,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_lead_signed_is_renewed_in_its_last_third_or_for_another_authority() {
+    fn a_certificate_that_a_lead_signed_is_renewed_in_its_last_third_or_for_another_authority() {
         let (by_lead, by_authority) = (shown(2), shown(1));
         for (day, is_of_who_signs, want) in [
             (100, true, false),

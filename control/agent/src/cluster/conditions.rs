@@ -110,7 +110,7 @@ impl Cluster {
             .collect();
         let loads = self
             .loads
-            .told()
+            .reported()
             .filter_map(|(id, percent)| {
                 let endpoint = self.nodes.values().find_map(|node| node.endpoint(id))?;
                 let addr6 = endpoint.addr6;

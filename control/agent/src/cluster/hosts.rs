@@ -98,8 +98,8 @@ impl Cluster {
         workers.connected((name, stream, hello), &mut self.nodes, has_orders, now)
     }
 
-    pub fn worker_said(&mut self, said: (&str, u64, FromWorker), now: Instant) {
-        self.workers.said(said, &mut self.nodes, now);
+    pub fn handle_worker_message(&mut self, message: (&str, u64, FromWorker), now: Instant) {
+        self.workers.handle_message(message, &mut self.nodes, now);
     }
 
     /// Handles a worker's disconnect; returns `false` if `stream` is superseded.
@@ -110,7 +110,7 @@ impl Cluster {
     /// The answer to a worker that the leads are removing.
     #[must_use]
     pub fn removal(&self, name: &str) -> Option<Refusal> {
-        let order = self.charge.orders.as_ref()?.nodes.get(name)?;
+        let order = self.lead_session.orders.as_ref()?.nodes.get(name)?;
         (*order == NodeOrder::Remove).then(|| Refusal {
             reason: format!("node {name} was removed: weft node join adds the host again"),
             is_displaced: true,
@@ -119,10 +119,10 @@ impl Cluster {
 
     /// Forgets the workers that the leads remove, each once nothing of it can run. Returns their names.
     pub fn remove_workers(&mut self, now: Instant) -> Vec<String> {
-        let orders = self.charge.orders.iter().flat_map(|it| &it.nodes);
+        let orders = self.lead_session.orders.iter().flat_map(|it| &it.nodes);
         let mut removed = Vec::new();
         for (name, _) in orders.filter(|(_, order)| **order == NodeOrder::Remove) {
-            if self.workers.remove(name, self.charge.lease, now) {
+            if self.workers.remove(name, self.lead_session.lease, now) {
                 self.nodes.remove(name);
                 removed.push(name.clone());
             } else if let Some(link) = self.nodes.get_mut(name).and_then(|it| it.worker.as_mut()) {
@@ -179,7 +179,8 @@ impl Cluster {
     pub fn grant(&mut self, name: &str, now: Instant) -> Option<Grant> {
         let sequence = self.workers.take_renewal(name)?;
         // A cluster that was lost must learn first which of its writers have been replaced.
-        let is_in_doubt = self.charge.cut_off && self.charge.contact == Contact::AwaitsOrders;
+        let is_in_doubt =
+            self.lead_session.cut_off && self.lead_session.contact == Contact::AwaitsOrders;
         let node = self.nodes.get(name);
         let may_write = node.is_some_and(|it| it.away_since(now).is_none())
             && self.orders.is_some()

@@ -38,7 +38,7 @@ struct Load {
     time: Duration,
     at: Instant,
     smoothed: Option<f64>,
-    told: Option<u16>,
+    reported: Option<u16>,
 }
 
 impl Loads {
@@ -50,7 +50,7 @@ impl Loads {
                 time: used.time,
                 at: now,
                 smoothed: None,
-                told: None,
+                reported: None,
             };
             let load = self.instances.entry(id.clone()).or_insert(first);
             let apart = now.saturating_duration_since(load.at);
@@ -64,10 +64,10 @@ impl Loads {
     }
 
     /// Each instance's CPU use as a percentage of its request.
-    pub fn told(&self) -> impl Iterator<Item = (&InstanceId, u16)> {
+    pub fn reported(&self) -> impl Iterator<Item = (&InstanceId, u16)> {
         self.instances
             .iter()
-            .filter_map(|(id, load)| Some((id, load.told?)))
+            .filter_map(|(id, load)| Some((id, load.reported?)))
     }
 }
 
@@ -80,9 +80,9 @@ impl Load {
             None => percent,
         };
         self.smoothed = Some(smoothed);
-        let stays = |told: &u16| (smoothed - f64::from(*told)).abs() <= f64::from(STEP);
+        let stays = |reported: &u16| (smoothed - f64::from(*reported)).abs() <= f64::from(STEP);
         let nearest = (smoothed / f64::from(STEP)).round() as u16 * STEP;
-        self.told = Some(self.told.filter(stays).unwrap_or(nearest));
+        self.reported = Some(self.reported.filter(stays).unwrap_or(nearest));
     }
 }
 
@@ -105,8 +105,8 @@ mod tests {
         BTreeMap::from([(id(0), CpuSample { time, cpu_milli })])
     }
 
-    fn told(loads: &Loads) -> Vec<u16> {
-        loads.told().map(|(_, percent)| percent).collect()
+    fn percents(loads: &Loads) -> Vec<u16> {
+        loads.reported().map(|(_, percent)| percent).collect()
     }
 
     fn at(start: Instant, looks: u64) -> Instant {
@@ -127,9 +127,9 @@ mod tests {
         for (each, cpu_milli, percent) in cases {
             let mut loads = Loads::default();
             loads.measure(&used(0, cpu_milli), start);
-            assert!(told(&loads).is_empty(), "one look is no rate");
+            assert!(percents(&loads).is_empty(), "one look is no rate");
             loads.measure(&used(each, cpu_milli), at(start, 1));
-            assert_eq!(told(&loads), [percent], "{each} of {cpu_milli}");
+            assert_eq!(percents(&loads), [percent], "{each} of {cpu_milli}");
         }
     }
 
@@ -139,15 +139,15 @@ mod tests {
         let mut loads = Loads::default();
         loads.measure(&used(0, 0), start);
         loads.measure(&used(1_000, 0), at(start, 1));
-        assert!(told(&loads).is_empty());
+        assert!(percents(&loads).is_empty());
         loads.measure(&used(2_000, 500), at(start, 2));
-        assert_eq!(told(&loads), [100]);
+        assert_eq!(percents(&loads), [100]);
         loads.measure(&used(10, 500), at(start, 3));
-        assert!(told(&loads).is_empty(), "its group is another");
+        assert!(percents(&loads).is_empty(), "its group is another");
         loads.measure(&used(510, 500), at(start, 4));
-        assert_eq!(told(&loads), [50]);
+        assert_eq!(percents(&loads), [50]);
         loads.measure(&BTreeMap::new(), at(start, 5));
-        assert!(told(&loads).is_empty());
+        assert!(percents(&loads).is_empty());
     }
 
     #[test]
@@ -159,12 +159,12 @@ mod tests {
             loads.measure(&used(time, 1_000), at(start, look));
             time += 200;
         }
-        assert_eq!(told(&loads), [10]);
+        assert_eq!(percents(&loads), [10]);
         for look in 10..16 {
             time += 1_800;
             loads.measure(&used(time, 1_000), at(start, look));
         }
-        assert!(told(&loads)[0] >= 80, "{:?}", told(&loads));
+        assert!(percents(&loads)[0] >= 80, "{:?}", percents(&loads));
     }
 
     proptest! {
@@ -179,12 +179,12 @@ mod tests {
             loads.measure(&used(time, 1_000), start);
             time += base;
             loads.measure(&used(time, 1_000), at(start, 1));
-            let first = told(&loads);
+            let first = percents(&loads);
             for (noise, look) in noise.into_iter().zip(2..) {
                 // 2 s at one vCPU: 20 ms are one percent, and a quarter of a step is 25 ms.
                 time += u64::try_from((base as i64 + noise).max(0)).unwrap();
                 loads.measure(&used(time, 1_000), at(start, look));
-                prop_assert_eq!(&told(&loads), &first);
+                prop_assert_eq!(&percents(&loads), &first);
             }
         }
     }

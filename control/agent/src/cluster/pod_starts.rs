@@ -157,14 +157,14 @@ mod tests {
                 .tables
                 .accept([(node(), serde_json::from_str(&table.to_string()).unwrap())].into());
             cluster.tables.update(None, LocalState::of(&report));
-            let told = cluster
+            let published = cluster
                 .admit_pods(
                     &[(node(), Pods::default())].into(),
                     start + Duration::from_secs(seconds),
                 )
                 .unwrap();
             assert_eq!(
-                Vec::from_iter(told["n1"].admitted.iter().flatten()),
+                Vec::from_iter(published["n1"].admitted.iter().flatten()),
                 admitted
             );
         }

@@ -238,7 +238,11 @@ mod tests {
             let none = FromNode::Endpoints {
                 endpoints: Vec::new(),
             };
-            scene.nodes.get_mut(node).unwrap().said(1, none, scene.now);
+            scene
+                .nodes
+                .get_mut(node)
+                .unwrap()
+                .handle_message(1, none, scene.now);
             assert_eq!(known(&scene), count);
         }
     }

@@ -156,7 +156,7 @@ mod tests {
             };
             let endpoints = pods.iter().map(endpoint).collect();
             let node = self.scene.nodes.get_mut(node).unwrap();
-            node.said(1, FromNode::Endpoints { endpoints }, self.scene.now);
+            node.handle_message(1, FromNode::Endpoints { endpoints }, self.scene.now);
         }
 
         /// The phase, the instance's pod and the terminating ones, as the nodes' tables get them.

@@ -15,7 +15,7 @@ fn the_first_report_does_not_wait_for_the_node_of_a_silent_agent() {
 }
 
 #[test]
-fn what_has_one_writer_may_run_until_the_lease_ends_or_its_node_was_away_for_one() {
+fn a_single_writer_may_run_until_the_lease_ends_or_its_node_was_away_for_one() {
     let start = Instant::now();
     let after = |seconds| start + Duration::from_secs(seconds);
     let capacity = ["n1", "n2"].map(|name| (name.to_owned(), needs(1000)));
@@ -49,15 +49,15 @@ fn what_has_one_writer_may_run_until_the_lease_ends_or_its_node_was_away_for_one
 }
 
 #[test]
-fn what_a_cluster_owes_that_was_lost_it_owes_in_its_agents_next_life() {
+fn a_lost_cluster_still_owes_its_stops_after_its_agent_restarts() {
     let now = Instant::now();
-    let life = |charge: LeadSession, session| {
+    let life = |lead_session: LeadSession, session| {
         let kept = RestoredState {
-            charge,
+            lead_session,
             ..RestoredState::default()
         };
         let mut cluster = Cluster::new(BTreeMap::new(), kept, now);
-        let before = cluster.charge.contact;
+        let before = cluster.lead_session.contact;
         let welcome = Welcome {
             session,
             lease_ms: 10_000,
@@ -73,9 +73,9 @@ fn what_a_cluster_owes_that_was_lost_it_owes_in_its_agents_next_life() {
     };
     let (_, cut_off, mut first) = life(LeadSession::default(), 1);
     assert!(!cut_off, "it is new");
-    let (before, cut_off, lost) = life(first.charge.clone(), 2);
+    let (before, cut_off, lost) = life(first.lead_session.clone(), 2);
     assert_eq!((before, cut_off), (Contact::Settled, true));
-    let (before, cut_off, mut again) = life(lost.charge.clone(), 2);
+    let (before, cut_off, mut again) = life(lost.lead_session.clone(), 2);
     assert_eq!((before, cut_off), (Contact::StopsFirst, true));
     for (cluster, contact) in [
         (&mut first, Contact::Settled),
@@ -83,12 +83,12 @@ fn what_a_cluster_owes_that_was_lost_it_owes_in_its_agents_next_life() {
     ] {
         cluster.ordered(Assignments::default(), now);
         cluster.parted();
-        assert_eq!(cluster.charge.contact, contact);
+        assert_eq!(cluster.lead_session.contact, contact);
     }
     // No stops are pending.
     again.ordered(Assignments::default(), now);
     again.observe(&Statuses::new(), now);
-    let (before, cut_off, _) = life(again.charge.clone(), 2);
+    let (before, cut_off, _) = life(again.lead_session.clone(), 2);
     assert_eq!((before, cut_off), (Contact::Settled, false));
 }
 
@@ -97,7 +97,7 @@ fn neither_a_restart_of_the_agent_nor_a_hello_gives_a_node_that_is_away_more_tim
     let start = Instant::now();
     let after = |seconds| start + Duration::from_secs(seconds);
     let kept = RestoredState {
-        charge: LeadSession {
+        lead_session: LeadSession {
             lease: Some(Duration::from_secs(10)),
             ..LeadSession::default()
         },

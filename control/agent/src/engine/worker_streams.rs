@@ -135,7 +135,7 @@ impl WorkerStreams {
 
     /// `None` until the agent has orders itself; the worker's last ones stand meanwhile.
     fn orders(&self, cluster: &Cluster, node: &str) -> Option<WorkerOrders> {
-        let assignments = cluster.charge().orders.as_ref()?;
+        let assignments = cluster.lead_session().orders.as_ref()?;
         let suspects = self.suspects.iter().filter(|it| it.1 == node);
         Some(WorkerOrders {
             instances: cluster.worker_orders(node),

@@ -35,7 +35,7 @@ impl ReportEncoder {
         last.is_some_and(|last| Arc::ptr_eq(&last.report, report) || last.report == *report)
     }
 
-    /// Encodes `report`, changed or not. Pass the second value to [`ReportEncoder::said`] once the message is sent.
+    /// Encodes `report`, changed or not. Pass the second value to [`ReportEncoder::mark_sent`] once the message is sent.
     pub(crate) fn next(&self, report: Arc<Report>, now: Instant) -> (FromAgent, SentReport) {
         let last = self.last.as_ref();
         let last = last.filter(|it| now.duration_since(it.whole_at) < RESYNC);
@@ -47,23 +47,23 @@ impl ReportEncoder {
         });
         let Some((last, changes)) = changes else {
             let message = FromAgent::Report((*report).clone());
-            let told = SentReport {
+            let encoded = SentReport {
                 report,
                 whole_at: now,
                 named: 0,
             };
-            return (message, told);
+            return (message, encoded);
         };
-        let told = SentReport {
+        let encoded = SentReport {
             report,
             whole_at: last.whole_at,
             named: last.named + changes.len(),
         };
-        (FromAgent::Changes(changes), told)
+        (FromAgent::Changes(changes), encoded)
     }
 
-    pub(crate) fn said(&mut self, told: SentReport) {
-        self.last = Some(told);
+    pub(crate) fn mark_sent(&mut self, encoded: SentReport) {
+        self.last = Some(encoded);
     }
 }
 
@@ -96,13 +96,13 @@ mod tests {
     }
 
     /// The encoding of each report, sent the given number of seconds after the first.
-    fn said(reports: &[(u64, &[Phase])]) -> Vec<Option<usize>> {
-        let mut telling = ReportEncoder::default();
+    fn encodings(reports: &[(u64, &[Phase])]) -> Vec<Option<usize>> {
+        let mut encoder = ReportEncoder::default();
         let start = Instant::now();
         let say = |(seconds, phases): &(u64, &[Phase])| {
             let now = start + Duration::from_secs(*seconds);
-            let (message, told) = telling.next(report(phases), now);
-            telling.said(told);
+            let (message, encoded) = encoder.next(report(phases), now);
+            encoder.mark_sent(encoded);
             match message {
                 FromAgent::Changes(Changes { instances, .. }) => Some(instances.len()),
                 _ => None,
@@ -127,6 +127,6 @@ mod tests {
             (305, &a),
         ];
         let want = [None, Some(1), Some(0), Some(1), None, Some(1), None];
-        assert_eq!(said(&reports), want);
+        assert_eq!(encodings(&reports), want);
     }
 }

@@ -17,7 +17,7 @@ fn instance(phase: Phase) -> InstanceReport {
 }
 
 #[test]
-fn what_an_agent_knows_reads_back() {
+fn an_agents_metrics_read_back() {
     let now = Instant::now();
     let report = Report {
         instances: [Phase::Ready, Phase::Ready, Phase::Refused]

@@ -79,11 +79,11 @@ pub struct CallRouter {
 }
 
 impl CallRouter {
-    fn route(&self, id: &InstanceId, wish: CallOperation, ends: CallChannels) -> CallFuture {
+    fn route(&self, id: &InstanceId, operation: CallOperation, ends: CallChannels) -> CallFuture {
         let route = self.routes.borrow().get(id).cloned();
         let Some((node, calls)) = route else {
             return match &self.own {
-                Some(own) => perform(&**own, id, wish, ends),
+                Some(own) => perform(&**own, id, operation, ends),
                 None => Box::pin(async {
                     Err("it does not run in this cluster; it has just ended or moved: repeat the command".to_owned())
                 }),
@@ -93,7 +93,7 @@ impl CallRouter {
         let call = Call {
             number,
             instance: id.clone(),
-            wish,
+            operation,
         };
         Box::pin(async move {
             let answered = async {
@@ -134,12 +134,16 @@ impl InstanceAccess for CallRouter {
 }
 
 /// Copies frames both ways until the worker sends the outcome.
-async fn relay(node: &str, (mut heard, said): Answer, ends: CallChannels) -> Result<i32, String> {
+async fn relay(
+    node: &str,
+    (mut heard, outbound): Answer,
+    ends: CallChannels,
+) -> Result<i32, String> {
     let CallChannels { mut from, to } = ends;
     let input = async {
         while let Some(frame) = from.recv().await {
             // A call that has ended takes no more input; its outcome follows.
-            let _ = said.send(frame).await;
+            let _ = outbound.send(frame).await;
         }
     };
     let output = async {
@@ -173,9 +177,9 @@ impl CallDoor for NodeServer {
         let Ok(Ok(Some(Frame::Answer(number)))) = timeout(HANDSHAKE, heard.message()).await else {
             return Err(Status::invalid_argument("the first frame must name a call"));
         };
-        let (said, frames) = mpsc::channel(QUEUE);
+        let (outbound, frames) = mpsc::channel(QUEUE);
         let caller = self.calls.waiting().remove(&(node, number));
-        match caller.is_some_and(|caller| caller.send((heard, said)).is_ok()) {
+        match caller.is_some_and(|caller| caller.send((heard, outbound)).is_ok()) {
             true => Ok(Response::new(ReceiverStream::new(frames).map(Ok).boxed())),
             false => Err(Status::not_found("no such call waits for this node")),
         }

@@ -110,12 +110,12 @@ async fn read(
         if let FromWorker::Renew { round_trip_ms, .. } = message {
             allowed = allowance(Duration::from_millis(round_trip_ms.into()));
         }
-        let said = Event::WorkerSaid {
+        let event = Event::WorkerMessage {
             node: node.to_owned(),
             stream,
             message,
         };
-        if events.send(said).await.is_err() {
+        if events.send(event).await.is_err() {
             return;
         }
         pace.tick().await;

@@ -111,7 +111,7 @@ impl Scene {
         self.now += time;
         for node in self.nodes.values_mut() {
             let measured = netmanager_api::stream::Measured::default();
-            node.said(
+            node.handle_message(
                 1,
                 netmanager_api::stream::FromNode::Measured(measured),
                 self.now,
@@ -215,7 +215,7 @@ fn a_copy_that_was_cut_off_is_stopped_within_two_seconds() {
 }
 
 #[test]
-fn what_was_stopping_already_when_the_contact_came_back_is_given_no_longer_than_the_rest() {
+fn an_instance_that_was_stopping_when_the_contact_came_back_gets_no_longer_than_the_rest() {
     let mut scene = Scene::new();
     let old = id("s", 1);
     scene.order(&old, Want::Stop);
@@ -401,7 +401,8 @@ fn a_full_cluster_refuses_with_its_numbers_and_a_driver_with_its_reason() {
 }
 
 #[test]
-fn what_the_operator_does_not_take_is_refused_before_it_starts_and_goes_on_where_it_runs() {
+fn an_instance_outside_the_operators_policy_is_refused_before_it_starts_and_goes_on_where_it_runs()
+{
     let mut scene = Scene::new();
     let (new, old) = (id("s", 1), id("t", 1));
     scene.policy.cpu = Some(Cpu::milli(100));
@@ -418,7 +419,7 @@ fn what_the_operator_does_not_take_is_refused_before_it_starts_and_goes_on_where
 }
 
 #[test]
-fn what_no_order_names_is_left_alone_and_forgotten_when_it_is_gone() {
+fn an_instance_without_an_order_is_left_alone_and_forgotten_when_it_is_gone() {
     let mut scene = Scene::new();
     let (stranger, gone) = (id("s", 1), id("t", 1));
     scene.has(&stranger, "n1", State::Serving);

@@ -163,7 +163,7 @@ impl Workers {
     }
 
     /// Handles a message, unless `stream` is superseded.
-    pub fn said(
+    pub fn handle_message(
         &mut self,
         (name, stream, message): (&str, u64, FromWorker),
         nodes: &mut Nodes,

@@ -122,7 +122,7 @@ impl Mesh {
     fn restart(&mut self) {
         let roster = serde_json::to_string(self.cluster.workers.roster()).unwrap();
         let kept = RestoredState {
-            charge: self.cluster.charge().clone(),
+            lead_session: self.cluster.lead_session().clone(),
             roster: serde_json::from_str(&roster).unwrap(),
             ..RestoredState::default()
         };
@@ -166,17 +166,17 @@ impl Mesh {
     /// Runs an instance on w1.
     fn serve(&mut self, id: &InstanceId, run: Run) {
         self.order(id, Some(run));
-        self.tell("w1", State::Serving);
+        self.report_all("w1", State::Serving);
         assert_eq!(self.of(id).node, "w1");
     }
 
     /// A worker reports all its instances in this state.
-    fn tell(&mut self, node: &str, state: State) {
+    fn report_all(&mut self, node: &str, state: State) {
         let orders = self.cluster.worker_orders(node);
         let mut report = hello(node).report;
         report.instances = (orders.iter().map(|it| status(&it.id, it.attempt, state))).collect();
-        let said = (node, 1, FromWorker::Report(Box::new(report)));
-        self.cluster.worker_said(said, self.now);
+        let message = (node, 1, FromWorker::Report(Box::new(report)));
+        self.cluster.handle_worker_message(message, self.now);
         self.step();
     }
 
@@ -198,7 +198,7 @@ impl Mesh {
                 round_trip_ms: 0,
             },
         );
-        self.cluster.worker_said(renewal, self.now);
+        self.cluster.handle_worker_message(renewal, self.now);
         Some(self.cluster.grant(node, self.now)?.left_ms)
     }
 
@@ -208,7 +208,9 @@ impl Mesh {
             self.cluster.renewed(LEASE, self.now);
             for node in &self.networks {
                 let node = self.cluster.nodes.get_mut(*node);
-                node.map(|it| it.said(1, FromNode::Measured(Default::default()), self.now));
+                node.map(|it| {
+                    it.handle_message(1, FromNode::Measured(Default::default()), self.now)
+                });
             }
             for node in self.workers.clone() {
                 self.renew(node);
@@ -249,8 +251,8 @@ fn a_worker_cannot_speak_for_another_node() {
         status(&a, 1, State::Gone),
         status(&id("t", 1), 1, State::Serving),
     ];
-    let said = ("w2", 1, FromWorker::Report(Box::new(report)));
-    mesh.cluster.worker_said(said, mesh.now);
+    let message = ("w2", 1, FromWorker::Report(Box::new(report)));
+    mesh.cluster.handle_worker_message(message, mesh.now);
     mesh.step();
     assert_eq!(mesh.report, before);
 }
@@ -395,7 +397,7 @@ fn a_new_host_under_an_old_name_gets_no_completed_job() {
     let mut run = server();
     run.runtime.restart = Restart::Never;
     mesh.serve(&job, run);
-    mesh.tell("w1", State::Completed(0));
+    mesh.report_all("w1", State::Completed(0));
     mesh.kill("w1");
     mesh.pass(6_000);
     mesh.connect("w1", hello("w2")).unwrap();

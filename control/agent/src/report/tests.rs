@@ -31,18 +31,18 @@ fn attached(mut scene: Scene) -> Scene {
     }];
     let now = scene.now;
     let node = scene.nodes.get_mut("n1").unwrap();
-    assert!(node.said(1, FromNode::Endpoints { endpoints }, now));
+    assert!(node.handle_message(1, FromNode::Endpoints { endpoints }, now));
     scene
 }
 
-fn told_of(scene: &Scene) -> InstanceReport {
+fn report_of(scene: &Scene) -> InstanceReport {
     report(&scene.view()).instances.remove(0)
 }
 
 #[test]
 fn an_instance_is_ready_once_it_serves_and_its_node_names_its_endpoint() {
-    assert_eq!(told_of(&with(State::Serving)).phase, Phase::Starting);
-    let ready = told_of(&attached(with(State::Serving)));
+    assert_eq!(report_of(&with(State::Serving)).phase, Phase::Starting);
+    let ready = report_of(&attached(with(State::Serving)));
     assert_eq!(ready.phase, Phase::Ready);
     let endpoint = ready.endpoint.unwrap();
     assert_eq!(endpoint.addr6.to_string(), "fd00::2");
@@ -54,7 +54,7 @@ fn an_instance_is_ready_once_it_serves_and_its_node_names_its_endpoint() {
         (State::Stopping, Phase::Starting),
         (State::Gone, Phase::Starting),
     ] {
-        assert_eq!(told_of(&attached(with(state))).phase, phase, "{state:?}");
+        assert_eq!(report_of(&attached(with(state))).phase, phase, "{state:?}");
     }
 }
 
@@ -65,9 +65,9 @@ fn a_pod_with_a_volume_of_its_image_has_data_unless_that_is_scratch() {
         let found = &mut scene.nodes.get_mut("n1").unwrap().measured.image_volumes;
         found.insert("fd00::2".parse().unwrap(), [path.to_owned()].into());
         scene.statuses.get_mut(&id("s", 1)).unwrap().reason.clear();
-        let told = told_of(&scene);
-        assert_eq!(told.image.has_data, has_data);
-        assert_eq!(told.reason.contains(path), has_data.is_some());
+        let reported = report_of(&scene);
+        assert_eq!(reported.image.has_data, has_data);
+        assert_eq!(reported.reason.contains(path), has_data.is_some());
     }
 }
 
@@ -91,12 +91,12 @@ fn connections_are_closed_only_on_request_and_for_the_instances_own_probe() {
         scene.order(&id, want);
         scene.statuses.get_mut(&id).unwrap().reason = reason.to_owned();
         assert_eq!(
-            told_of(&scene).closes_connections,
+            report_of(&scene).closes_connections,
             closes,
             "{state:?} {reason}"
         );
         scene.order(&id, Want::Stop);
-        assert!(!told_of(&scene).closes_connections, "it terminates");
+        assert!(!report_of(&scene).closes_connections, "it terminates");
     }
 }
 
@@ -110,7 +110,7 @@ fn an_order_to_stop_is_answered_with_stopped_only_when_nothing_is_left() {
     ] {
         let mut scene = attached(with(state));
         scene.order(&id("s", 1), Want::Stop);
-        assert_eq!(told_of(&scene).phase, phase, "{state:?}");
+        assert_eq!(report_of(&scene).phase, phase, "{state:?}");
     }
 }
 
@@ -119,7 +119,7 @@ fn an_instance_that_is_being_stopped_keeps_its_endpoint() {
     for (state, has_endpoint) in [(State::Stopping, true), (State::Gone, false)] {
         let mut scene = attached(with(state));
         scene.order(&id("s", 1), Want::Stop);
-        let endpoint = told_of(&scene).endpoint;
+        let endpoint = report_of(&scene).endpoint;
         assert_eq!(endpoint.is_some(), has_endpoint, "{state:?}");
     }
 }
@@ -130,9 +130,9 @@ fn a_verdict_is_told_when_nothing_of_the_instance_is_left() {
     for (verdict, phase) in [(Verdict::Fenced, Phase::Stopped), (refused, Phase::Refused)] {
         let mut scene = attached(with(State::Stopping));
         scene.ledger.verdicts.insert(id("s", 1), verdict);
-        assert_eq!(told_of(&scene).phase, Phase::NotReady);
+        assert_eq!(report_of(&scene).phase, Phase::NotReady);
         scene.has(&id("s", 1), "n1", State::Gone);
-        assert_eq!(told_of(&scene).phase, phase);
+        assert_eq!(report_of(&scene).phase, phase);
     }
 }
 
@@ -141,11 +141,11 @@ fn an_instance_on_a_node_that_is_away_is_not_ready_unless_it_serves_on_undisturb
     let mut scene = attached(with(State::Serving));
     let now = scene.now;
     scene.nodes.get_mut("n1").unwrap().broke(1, now);
-    assert_eq!(told_of(&scene).phase, Phase::NotReady);
+    assert_eq!(report_of(&scene).phase, Phase::NotReady);
     scene.seen.insert(id("s", 1), 1);
-    assert_eq!(told_of(&scene).phase, Phase::Ready);
+    assert_eq!(report_of(&scene).phase, Phase::Ready);
     scene.after(Duration::from_secs(3600));
-    assert_eq!(told_of(&scene).phase, Phase::Ready);
+    assert_eq!(report_of(&scene).phase, Phase::Ready);
     assert!(!report(&scene.view()).nodes["n1"].ready);
     assert!(report(&scene.view()).nodes["n2"].ready);
 }
@@ -169,10 +169,10 @@ fn only_an_agent_that_spreads_replicas_over_its_nodes_says_so() {
 }
 
 #[test]
-fn what_no_order_names_is_reported_so_that_it_can_be_adopted() {
+fn an_instance_without_an_order_is_reported_so_that_it_can_be_adopted() {
     let mut scene = attached(with(State::Serving));
     scene.orders.clear();
-    let stranger = told_of(&scene);
+    let stranger = report_of(&scene);
     assert_eq!((stranger.id, stranger.phase), (id("s", 1), Phase::Ready));
 }
 
@@ -199,12 +199,12 @@ fn a_node_passes_on_what_it_measured_without_the_noise() {
             ..Measured::default()
         })
     };
-    node.said(1, measured(20_000, 250), now);
+    node.handle_message(1, measured(20_000, 250), now);
     let first = report(&scene.view());
     assert_eq!(first.nodes["n1"].reached, [id("s", 1)]);
     assert_eq!(first.nodes["n1"].draining_flows, [(id("s", 1), 128)]);
     let node = scene.nodes.get_mut("n1").unwrap();
-    node.said(1, measured(20_400, 131), now);
+    node.handle_message(1, measured(20_400, 131), now);
     assert_eq!(report(&scene.view()), first);
 }
 
@@ -235,7 +235,7 @@ fn an_instance_that_listens_on_ipv6_alone_is_no_ipv4_backend_and_says_so() {
 fn after(scene: &mut Scene, second: u64, measured: Measured) -> NodeReport {
     let at = scene.now + Duration::from_secs(second);
     let node = scene.nodes.get_mut("n1").unwrap();
-    assert!(node.said(1, FromNode::Measured(measured), at));
+    assert!(node.handle_message(1, FromNode::Measured(measured), at));
     report(&scene.view()).nodes.remove("n1").unwrap()
 }
 

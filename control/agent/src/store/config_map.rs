@@ -25,7 +25,7 @@ use crate::{
 };
 
 /// The state file that contains the session.
-const CHARGE: &str = "charge.json";
+const LEAD_SESSION: &str = "charge.json";
 /// The ConfigMap, in the agent's own namespace.
 const NAME: &str = "weft-agent-session";
 const KEY: &str = "session";
@@ -75,12 +75,12 @@ impl ConfigMapStorage {
 }
 
 /// Extracts the part of the state file that identifies this agent to the leads.
-fn session(charge: &[u8]) -> Option<String> {
-    let charge: LeadSession = serde_json::from_slice(charge).ok()?;
-    charge.session?;
+fn session(lead_session: &[u8]) -> Option<String> {
+    let lead_session: LeadSession = serde_json::from_slice(lead_session).ok()?;
+    lead_session.session?;
     let own = LeadSession {
-        session: charge.session,
-        lease: charge.lease,
+        session: lead_session.session,
+        lease: lead_session.lease,
         ..LeadSession::default()
     };
     serde_json::to_string(&own).ok()
@@ -101,7 +101,7 @@ impl fmt::Display for ConfigMapStorage {
 impl StateStorage for ConfigMapStorage {
     fn read(&self, name: &str) -> io::Result<Option<Vec<u8>>> {
         let found = self.files.read(name)?;
-        let kept = || self.kept().clone().filter(|_| name == CHARGE);
+        let kept = || self.kept().clone().filter(|_| name == LEAD_SESSION);
         Ok(found.or_else(|| kept().map(String::into_bytes)))
     }
 
@@ -111,7 +111,7 @@ impl StateStorage for ConfigMapStorage {
 
     fn replace(&self, name: &str, bytes: &[u8]) -> io::Result<()> {
         self.files.replace(name, bytes)?;
-        match session(bytes).filter(|_| name == CHARGE) {
+        match session(bytes).filter(|_| name == LEAD_SESSION) {
             Some(session) => self.keep(session),
             None => Ok(()),
         }
@@ -147,16 +147,19 @@ mod tests {
         let orders =
             r#"{"revision":[0,7],"list":[],"revoked":{"holders":{"hush":1},"certificates":{}}}"#;
         let orders: Assignments = serde_json::from_str(orders).unwrap();
-        let charge = LeadSession {
+        let lead_session = LeadSession {
             session: Some(7),
             lease: Some(Duration::from_secs(10)),
             orders: Some(orders),
             ..LeadSession::default()
         };
-        let kept = session(&serde_json::to_vec(&charge).unwrap()).unwrap();
+        let kept = session(&serde_json::to_vec(&lead_session).unwrap()).unwrap();
         assert!(!kept.contains("hush"), "{kept}");
         let read: LeadSession = serde_json::from_str(&kept).unwrap();
-        assert_eq!((read.session, read.lease), (charge.session, charge.lease));
+        assert_eq!(
+            (read.session, read.lease),
+            (lead_session.session, lead_session.lease)
+        );
         assert_eq!(session(b"{}"), None);
     }
 }

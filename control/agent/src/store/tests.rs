@@ -7,11 +7,11 @@ fn open(
     owner: &str,
     now: Instant,
 ) -> Result<(Store, Writer, RestoredState), StoreError> {
-    let shelf = Arc::new(Folder {
+    let storage = Arc::new(Folder {
         state: Some(dir.to_owned()),
         run: dir.to_owned(),
     });
-    Store::open(Some(shelf), owner, now)
+    Store::open(Some(storage), owner, now)
 }
 
 fn session(session: u64) -> LeadSession {
@@ -23,14 +23,14 @@ fn session(session: u64) -> LeadSession {
 }
 
 #[tokio::test]
-async fn what_was_kept_last_is_read_back() {
+async fn the_last_stored_state_is_read_back() {
     let dir = tempfile::tempdir().unwrap();
     let now = Instant::now();
     let owner = "weft://m/agent/edge";
     let (store, writer, kept) = open(dir.path(), owner, now).unwrap();
-    assert_eq!(kept.charge, LeadSession::default());
-    store.keep_charge(&session(1));
-    store.keep_charge(&session(2));
+    assert_eq!(kept.lead_session, LeadSession::default());
+    store.keep_session(&session(1));
+    store.keep_session(&session(2));
     store.keep_known("n1", &LastNodeState::default());
     store.keep_lease(&Lease {
         ends: Some(now + Duration::from_secs(60)),
@@ -44,7 +44,7 @@ async fn what_was_kept_last_is_read_back() {
         assert!(metadata.is_dir() || mode == 0o600, "{mode:o}");
     }
     let (_, _, kept) = open(dir.path(), owner, now).unwrap();
-    assert_eq!(kept.charge, session(2));
+    assert_eq!(kept.lead_session, session(2));
     assert_eq!(kept.known["n1"], LastNodeState::default());
     let left = kept.lease_ends.unwrap() - now;
     assert!(
@@ -59,11 +59,11 @@ async fn without_a_state_directory_only_the_lease_is_kept() {
     let now = Instant::now();
     let open = || {
         let run = dir.path().to_owned();
-        let shelf = Arc::new(Folder { state: None, run });
-        Store::open(Some(shelf), "weft://m/agent/edge", now).unwrap()
+        let storage = Arc::new(Folder { state: None, run });
+        Store::open(Some(storage), "weft://m/agent/edge", now).unwrap()
     };
     let (store, writer, _) = open();
-    store.keep_charge(&session(1));
+    store.keep_session(&session(1));
     store.keep_lease(&Lease {
         ends: Some(now + Duration::from_secs(60)),
         cut_off: BTreeMap::new(),
@@ -71,7 +71,7 @@ async fn without_a_state_directory_only_the_lease_is_kept() {
     drop(store);
     writer.run().await;
     let (_, _, kept) = open();
-    assert_eq!(kept.charge, LeadSession::default());
+    assert_eq!(kept.lead_session, LeadSession::default());
     assert!(kept.lease_ends.is_some());
     let files = fs::read_dir(dir.path()).unwrap().flatten();
     let mut names: Vec<_> = files.map(|file| file.file_name()).collect();
@@ -85,7 +85,7 @@ async fn a_node_that_was_away_is_so_in_the_agents_next_life() {
     let now = Instant::now();
     let owner = "weft://m/agent/edge";
     let (store, writer, _) = open(dir.path(), owner, now).unwrap();
-    store.keep_charge(&session(1));
+    store.keep_session(&session(1));
     let cut_off = now + Duration::from_secs(4);
     store.keep_lease(&Lease {
         ends: Some(now + Duration::from_secs(60)),

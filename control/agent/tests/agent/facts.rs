@@ -11,7 +11,7 @@ use crate::{
     fake::{AgentStream, FakeDriver, FakeLead, soon},
 };
 
-async fn told(stream: &mut AgentStream) -> ClusterFacts {
+async fn next_facts(stream: &mut AgentStream) -> ClusterFacts {
     let facts = |message| match message {
         FromAgent::Facts(facts) => Some(facts),
         _ => None,
@@ -38,7 +38,7 @@ async fn facts_that_change_are_told_on_the_same_stream_and_a_broken_file_changes
     Log::says(&["failed to reload the cluster's facts", "agent.yaml"]).await;
     let by_night = CONFIG.replace("carbon_g_kwh: 1", "carbon_g_kwh: 40");
     fs::write(&file, by_night).unwrap();
-    let facts = told(&mut stream).await;
+    let facts = next_facts(&mut stream).await;
     assert_eq!(
         facts,
         ClusterFacts {

@@ -96,7 +96,7 @@ pub(crate) fn welcome(session: u64, lease: Duration) -> Welcome {
 /// One stream of an agent, as a lead sees it.
 pub(crate) struct AgentStream {
     pub(crate) hello: Hello,
-    said: mpsc::UnboundedReceiver<FromAgent>,
+    inbound: mpsc::UnboundedReceiver<FromAgent>,
     says: mpsc::Sender<Result<ToAgent, Status>>,
     /// What it reported last.
     report: Option<Report>,
@@ -105,7 +105,7 @@ pub(crate) struct AgentStream {
 impl AgentStream {
     /// The next message; what changed comes as a whole report.
     async fn hear(&mut self) -> Option<FromAgent> {
-        match self.said.recv().await? {
+        match self.inbound.recv().await? {
             FromAgent::Changes(changes) => {
                 let report = self.report.as_mut().expect("a report comes first");
                 report.take(changes);
@@ -234,7 +234,7 @@ impl LeadDoor for FakeLeadService {
             return Err(Status::invalid_argument("no hello"));
         };
         let (says, out) = mpsc::channel(16);
-        let (sender, said) = mpsc::unbounded_channel();
+        let (sender, inbound) = mpsc::unbounded_channel();
         tokio::spawn(async move {
             while let Ok(Some(message)) = messages.message().await {
                 if sender.send(message).is_err() {
@@ -244,7 +244,7 @@ impl LeadDoor for FakeLeadService {
         });
         let stream = AgentStream {
             hello,
-            said,
+            inbound,
             says,
             report: None,
         };
@@ -275,9 +275,9 @@ pub(crate) struct Renewals(pub(crate) Authority);
 #[tonic::async_trait]
 impl RenewDoor for Renewals {
     async fn renew(&self, request: Request<RenewRequest>) -> Result<Response<Certificate>, Status> {
-        let wish = CertificateSigningRequestParams::from_pem(&request.into_inner().request);
-        let wish = wish.map_err(|error| Status::invalid_argument(error.to_string()))?;
-        let chain = self.0.sign("agent/edge", &wish.public_key, |_| {});
+        let csr = CertificateSigningRequestParams::from_pem(&request.into_inner().request);
+        let csr = csr.map_err(|error| Status::invalid_argument(error.to_string()))?;
+        let chain = self.0.sign("agent/edge", &csr.public_key, |_| {});
         Ok(Response::new(Certificate { chain }))
     }
 
@@ -327,7 +327,7 @@ impl FakeLead {
         stream.expect("the lead is up")
     }
 
-    /// As kill -9: the door and every stream are gone.
+    /// As kill -9: the listener and every stream are gone.
     pub(crate) async fn die(self, stream: AgentStream) {
         self.server.abort();
         let _ = self.server.await;
@@ -351,8 +351,8 @@ impl FakeNode {
         let channel = Self::connect(agent, credentials).await?;
         let (says, receiver) = mpsc::channel(16);
         says.try_send(FromNode::Hello(hello)).expect("room");
-        let mut door = NodeDoorClient::new(channel);
-        let response = soon("the door", door.follow(ReceiverStream::new(receiver))).await?;
+        let mut client = NodeDoorClient::new(channel);
+        let response = soon("the door", client.follow(ReceiverStream::new(receiver))).await?;
         Ok(Self {
             says,
             hears: response.into_inner(),
@@ -459,7 +459,7 @@ pub(crate) enum DriverCall {
 /// A driver whose instances do what the test says; clones are the same driver.
 #[derive(Clone, Debug)]
 pub(crate) struct FakeDriver {
-    told: Arc<Mutex<Vec<DriverCall>>>,
+    calls: Arc<Mutex<Vec<DriverCall>>>,
     statuses: watch::Sender<Statuses>,
     pub(crate) volumes: watch::Sender<VolumeList>,
     pub(crate) external_ips: watch::Sender<ExternalIps>,
@@ -478,7 +478,7 @@ pub(crate) struct FakeDriver {
 impl FakeDriver {
     pub(crate) fn new() -> Self {
         Self {
-            told: Arc::default(),
+            calls: Arc::default(),
             statuses: watch::Sender::new(Statuses::new()),
             volumes: watch::Sender::default(),
             external_ips: watch::Sender::default(),
@@ -491,8 +491,8 @@ impl FakeDriver {
         }
     }
 
-    pub(crate) fn told(&self) -> Vec<DriverCall> {
-        self.told.lock().expect("no panic").clone()
+    pub(crate) fn calls(&self) -> Vec<DriverCall> {
+        self.calls.lock().expect("no panic").clone()
     }
 
     /// The instance is in `state` now.
@@ -544,14 +544,14 @@ impl Driver for FakeDriver {
         if !self.statuses.borrow().get(id).is_none_or(over) {
             return; // It runs, and finds its callees' addresses.
         }
-        let told = DriverCall::Run(id.clone(), node.to_owned());
-        self.told.lock().expect("no panic").push(told);
+        let call = DriverCall::Run(id.clone(), node.to_owned());
+        self.calls.lock().expect("no panic").push(call);
         self.enter(id, Some(node), State::Starting);
     }
 
     fn stop(&self, id: &InstanceId, grace: Duration) {
-        let told = DriverCall::Stop(id.clone(), grace);
-        self.told.lock().expect("no panic").push(told);
+        let call = DriverCall::Stop(id.clone(), grace);
+        self.calls.lock().expect("no panic").push(call);
         self.enter(id, None, State::Stopping);
     }
 
@@ -560,8 +560,8 @@ impl Driver for FakeDriver {
     }
 
     fn forget(&self, id: &InstanceId) {
-        let told = DriverCall::Forget(id.clone());
-        self.told.lock().expect("no panic").push(told);
+        let call = DriverCall::Forget(id.clone());
+        self.calls.lock().expect("no panic").push(call);
         self.statuses.send_modify(|statuses| {
             statuses.remove(id);
         });

@@ -40,7 +40,7 @@ struct Machine {
     dir: tempfile::TempDir,
     authority: Authority,
     lead: FakeLead,
-    door: SocketAddr,
+    address: SocketAddr,
     agent: Child,
 }
 
@@ -50,7 +50,7 @@ impl Machine {
         // An address of its own, so that the port is free, and the same for the next agent.
         let [.., high, low] = std::process::id().to_be_bytes();
         let last = NEXT.fetch_add(1, Ordering::Relaxed);
-        let door = SocketAddr::from(([127, high, low, last], 7_100));
+        let address = SocketAddr::from(([127, high, low, last], 7_100));
         let dir = tempfile::tempdir().unwrap();
         let plugin = dir.path().join("weft-cni");
         fs::write(&plugin, PLUGIN).unwrap();
@@ -73,12 +73,12 @@ impl Machine {
         let authority = Authority::new();
         authority.forge("agent/edge", "agent", |_| {});
         let lead = FakeLead::start(&authority.issue("lead/a")).await;
-        let agent = start(dir.path(), &authority, lead.address, door);
+        let agent = start(dir.path(), &authority, lead.address, address);
         Self {
             dir,
             authority,
             lead,
-            door,
+            address,
             agent,
         }
     }
@@ -91,7 +91,7 @@ impl Machine {
             self.dir.path(),
             &self.authority,
             self.lead.address,
-            self.door,
+            self.address,
         );
     }
 
@@ -108,7 +108,7 @@ impl Machine {
         let stream = self.lead.stream().await;
         stream.welcome(7, LEASE).await;
         stream.say(tables(10)).await;
-        let node = ready_node(&self.authority, self.door, "n1", 10).await;
+        let node = ready_node(&self.authority, self.address, "n1", 10).await;
         let order = |epoch, writers| {
             let Want::Run(mut run) = run(writers) else {
                 unreachable!("an order to run");
@@ -161,12 +161,17 @@ impl Drop for Machine {
     }
 }
 
-fn start(dir: &Path, authority: &Authority, lead: SocketAddr, door: SocketAddr) -> Child {
+fn start(dir: &Path, authority: &Authority, lead: SocketAddr, address: SocketAddr) -> Child {
     let test = std::env::current_exe().unwrap();
     let weft = test.ancestors().nth(2).unwrap().join("weft");
     let command = Command::new(&weft)
         .arg("agent")
-        .args(["--lead", &lead.to_string(), "--listen", &door.to_string()])
+        .args([
+            "--lead",
+            &lead.to_string(),
+            "--listen",
+            &address.to_string(),
+        ])
         .arg("--config")
         .arg(dir.join("agent.yaml"))
         .arg("--credentials")
@@ -223,8 +228,8 @@ async fn goes_away(signal: Signal, back: impl FnOnce(&mut Machine)) {
     back(&mut machine);
     wait_for("a verdict", || machine.ledger().contains("fenced")).await;
     let (mut stream, _node) = machine.follow().await;
-    let told = |report: &Report| phase(report, 1) == Some(Phase::Stopped);
-    let report = stream.report("a fenced instance", told).await;
+    let is_stopped = |report: &Report| phase(report, 1) == Some(Phase::Stopped);
+    let report = stream.report("a fenced instance", is_stopped).await;
     let reason = &report.instances[0].reason;
     assert!(reason.contains("the lease ended"), "{reason}");
     assert_eq!(machine.processes(2), others);
@@ -233,13 +238,13 @@ async fn goes_away(signal: Signal, back: impl FnOnce(&mut Machine)) {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
-async fn what_has_one_writer_ends_with_the_lease_when_its_agent_was_killed() {
+async fn a_single_writer_ends_with_the_lease_when_its_agent_was_killed() {
     goes_away(Signal::SIGKILL, Machine::restart).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
-async fn what_has_one_writer_ends_with_the_lease_when_its_agent_is_stopped() {
+async fn a_single_writer_ends_with_the_lease_when_its_agent_is_stopped() {
     goes_away(Signal::SIGSTOP, |machine| machine.signal(Signal::SIGCONT)).await;
 }
 

@@ -38,14 +38,14 @@ struct FakeJoinService {
 #[tonic::async_trait]
 impl JoinDoor for FakeJoinService {
     async fn join(&self, request: Request<JoinRequest>) -> Result<Response<Joined>, Status> {
-        let said = request.into_inner();
-        self.asked.lock().unwrap().push(said.clone());
+        let join_request = request.into_inner();
+        self.asked.lock().unwrap().push(join_request.clone());
         if let Some(status) = self.script.lock().unwrap().pop() {
             return Err(status);
         }
-        let wish = CertificateSigningRequestParams::from_pem(&said.request).unwrap();
+        let csr = CertificateSigningRequestParams::from_pem(&join_request.request).unwrap();
         Ok(Response::new(Joined {
-            chain: self.signer.sign(&self.who, &wish.public_key, |_| {}),
+            chain: self.signer.sign(&self.who, &csr.public_key, |_| {}),
             authorities: self.authorities.clone(),
         }))
     }
@@ -89,7 +89,7 @@ impl Lead {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let (script, asked) = (Script::default(), Arc::default());
-        let door = FakeJoinService {
+        let service = FakeJoinService {
             signer: authority.delegate("lead/a"),
             authorities: format!("{others}{}", authority.certificate),
             who: who.to_owned(),
@@ -99,7 +99,7 @@ impl Lead {
         let tls = TlsAcceptor::from(tls);
         let server = tokio::spawn(async move {
             let served = Server::builder()
-                .add_service(JoinDoorServer::new(door))
+                .add_service(JoinDoorServer::new(service))
                 .serve_with_incoming(incoming(listener, tls));
             served.await.unwrap();
         });
@@ -152,8 +152,8 @@ async fn who_joins_has_credentials_and_believes_in_the_named_authorities_only() 
     assert_eq!(names(&out), ["ca.crt", "tls.crt", "tls.key"]);
     let mode = fs::metadata(out.join("tls.key")).unwrap().permissions();
     assert_eq!(mode.mode() & 0o777, 0o600);
-    let believed = fingerprints_of_file(&out.join("ca.crt")).unwrap();
-    assert_eq!(believed, Vec::from_iter(lead.string().authorities));
+    let trusted = fingerprints_of_file(&out.join("ca.crt")).unwrap();
+    assert_eq!(trusted, Vec::from_iter(lead.string().authorities));
     Credentials::load(&out).unwrap();
     assert!(matches!(lead.join().await, Err(JoinError::Exists(_))));
 }

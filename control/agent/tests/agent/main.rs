@@ -3,12 +3,12 @@
 
 use weft_testkit::cgroups;
 
-mod doors;
 mod facts;
 mod fake;
 mod fenced;
 mod join;
 mod node_messages;
+mod node_server;
 mod offline;
 mod paths;
 mod renewal;
@@ -74,7 +74,7 @@ const LEASE: Duration = Duration::from_secs(60);
 
 /// An agent that runs until it is dropped.
 struct Running {
-    door: SocketAddr,
+    address: SocketAddr,
     metrics: SocketAddr,
     driver: FakeDriver,
     shutdown: CancellationToken,
@@ -117,7 +117,7 @@ impl Running {
     ) -> Self {
         Log::start();
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let door = listener.local_addr().unwrap();
+        let address = listener.local_addr().unwrap();
         let scrapers = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let metrics = scrapers.local_addr().unwrap();
         let shutdown = CancellationToken::new();
@@ -134,7 +134,7 @@ impl Running {
         };
         let serving = tokio::spawn(agent.serve(shutdown.clone()));
         Self {
-            door,
+            address,
             metrics,
             driver,
             shutdown,
@@ -143,7 +143,7 @@ impl Running {
     }
 
     async fn dial(&self, credentials: &Credentials, node: &str) -> Result<FakeNode, tonic::Status> {
-        FakeNode::dial(self.door, credentials, hello(node)).await
+        FakeNode::dial(self.address, credentials, hello(node)).await
     }
 
     /// Fetches the metrics.
@@ -278,9 +278,14 @@ fn revision(index: u64) -> Revision {
 }
 
 /// A node that has applied the table of `index`.
-async fn ready_node(authority: &Authority, door: SocketAddr, name: &str, index: u64) -> FakeNode {
+async fn ready_node(
+    authority: &Authority,
+    address: SocketAddr,
+    name: &str,
+    index: u64,
+) -> FakeNode {
     let credentials = authority.issue(&format!("node/edge/{name}"));
-    let mut node = FakeNode::dial(door, &credentials, hello(name))
+    let mut node = FakeNode::dial(address, &credentials, hello(name))
         .await
         .unwrap();
     assert_eq!(node.table().await, Some(revision(index)));
@@ -312,7 +317,7 @@ async fn bring_up(
     let mut stream = lead.stream().await;
     stream.welcome(7, lease).await;
     stream.say(tables(10)).await;
-    let node = ready_node(authority, agent.door, "n1", 10).await;
+    let node = ready_node(authority, agent.address, "n1", 10).await;
     let ready = |report: &Report| report.nodes["n1"].ready;
     stream.report("a ready node", ready).await;
     stream.say(orders(11, [(id(1), run(writers))])).await;
@@ -340,7 +345,7 @@ async fn an_instance_goes_from_its_order_to_ready_and_to_stopped() {
     stream.report("a forgotten instance", forgotten).await;
     let grace = Duration::from_secs(5);
     assert_eq!(
-        agent.driver.told(),
+        agent.driver.calls(),
         [
             DriverCall::Run(id(1), "n1".to_owned()),
             DriverCall::Stop(id(1), grace),
@@ -372,23 +377,28 @@ async fn load_and_places_go_to_the_lead_and_those_of_its_peers_to_a_node() {
             }
         }
     });
-    let told = stream.next("load and place", |message| match message {
-        FromAgent::Conditions(told) if !told.loads.is_empty() && !told.nodes.is_empty() => {
-            Some(told)
+    let conditions = stream.next("load and place", |message| match message {
+        FromAgent::Conditions(conditions)
+            if !conditions.loads.is_empty() && !conditions.nodes.is_empty() =>
+        {
+            Some(conditions)
         }
         _ => None,
     });
-    let told = told.await;
-    assert_eq!(told.nodes, [own]);
+    let conditions = conditions.await;
+    assert_eq!(conditions.nodes, [own]);
     assert_eq!(
-        told.loads[0].addr6,
+        conditions.loads[0].addr6,
         "fd00:1:2::1:0:2".parse::<Ipv6Addr>().unwrap()
     );
     // Half a processor of the 0.6 that it asked for.
-    assert!((60..=99).contains(&told.loads[0].percent), "{told:?}");
+    assert!(
+        (60..=99).contains(&conditions.loads[0].percent),
+        "{conditions:?}"
+    );
     let mesh = Conditions {
         nodes: vec![place(8, 1_000), place(9, 2_000)],
-        ..told
+        ..conditions
     };
     stream.say(ToAgent::Conditions(mesh)).await;
     let heard = node.conditions(|heard| (!heard.nodes.is_empty()).then(|| heard.nodes.clone()));
@@ -415,7 +425,7 @@ async fn when_its_lead_dies_the_agent_goes_on_with_the_next_one() {
     started.welcome(7, LEASE).await;
     started.say(orders(11, [])).await;
     started.say(tables(12)).await;
-    let node = ready_node(&authority, agent.door, "n1", 12).await;
+    let node = ready_node(&authority, agent.address, "n1", 12).await;
     first.die(started).await;
     let mut next = second.stream().await;
     assert_eq!(next.hello.session, Some(7));
@@ -426,7 +436,7 @@ async fn when_its_lead_dies_the_agent_goes_on_with_the_next_one() {
     next.say(orders(13, [(id(1), run(Writers::Many))])).await;
     agent.driver.reaches(&id(1), State::Starting).await;
     assert_eq!(
-        agent.driver.told(),
+        agent.driver.calls(),
         [DriverCall::Run(id(1), "n1".to_owned())]
     );
     next.report("a report", |report| phase(report, 1).is_some())
@@ -446,10 +456,10 @@ async fn a_cluster_that_was_given_up_stops_its_copies_before_it_starts_anything(
     again.say(orders(20, list)).await;
     agent.driver.reaches(&id(1), State::Stopping).await;
     let stopped = DriverCall::Stop(id(1), Duration::from_millis(1500));
-    assert_eq!(agent.driver.told().last(), Some(&stopped));
+    assert_eq!(agent.driver.calls().last(), Some(&stopped));
     let waits = |report: &Report| phase(report, 2) == Some(Phase::Starting);
     again.report("a waiting instance", waits).await;
-    assert_eq!(agent.driver.told().last(), Some(&stopped));
+    assert_eq!(agent.driver.calls().last(), Some(&stopped));
     agent.driver.set(&id(1), State::Gone);
     agent.driver.reaches(&id(2), State::Starting).await;
     agent.end().await;
@@ -469,7 +479,7 @@ async fn an_instance_with_one_writer_is_fenced_when_renewals_are_not_counted() {
     again.welcome(7, LEASE).await;
     let stopped = |report: &Report| phase(report, 1) == Some(Phase::Stopped);
     again.report("a fenced instance", stopped).await;
-    assert_eq!(agent.driver.told().len(), 2, "{:?}", agent.driver.told());
+    assert_eq!(agent.driver.calls().len(), 2, "{:?}", agent.driver.calls());
     agent.end().await;
 }
 
@@ -506,12 +516,12 @@ async fn a_restarted_agent_without_leads_goes_on_with_what_it_kept() {
     assert_eq!(node.table().await, None, "the stream ended with the agent");
     let agent = Running::start(&authority, leads, state, driver.clone()).await;
     // The node gets its table from an agent that never saw a lead.
-    let _node = ready_node(&authority, agent.door, "n1", 30).await;
+    let _node = ready_node(&authority, agent.address, "n1", 30).await;
     // Its process ends for good: the agent runs it again, for nobody told it to stop.
     driver.set(&id(1), State::Gone);
     driver.reaches(&id(1), State::Starting).await;
     let run = DriverCall::Run(id(1), "n1".to_owned());
-    assert_eq!(driver.told(), [run.clone(), run]);
+    assert_eq!(driver.calls(), [run.clone(), run]);
     agent.end().await;
 }
 
@@ -519,7 +529,7 @@ async fn a_restarted_agent_without_leads_goes_on_with_what_it_kept() {
 async fn instances_of_a_node_that_died_are_run_on_the_other_one() {
     let (authority, mut lead, agent) = Running::with_lead().await;
     let (mut stream, first) = bring_up(&authority, &agent, &mut lead, Writers::Many, LEASE).await;
-    let _second = ready_node(&authority, agent.door, "n2", 10).await;
+    let _second = ready_node(&authority, agent.address, "n2", 10).await;
     drop(first);
     agent.driver.set(&id(1), State::Restarting);
     let away =
@@ -529,14 +539,14 @@ async fn instances_of_a_node_that_died_are_run_on_the_other_one() {
     agent.driver.set(&id(1), State::Gone);
     agent.driver.reaches(&id(1), State::Starting).await;
     assert_eq!(
-        agent.driver.told().last(),
+        agent.driver.calls().last(),
         Some(&DriverCall::Run(id(1), "n2".to_owned()))
     );
     agent.end().await;
 }
 
 #[tokio::test]
-async fn what_the_operator_does_not_accept_is_refused_with_the_reason_and_never_started() {
+async fn an_instance_outside_the_operators_policy_is_refused_with_the_reason_and_never_started() {
     let (_authority, mut lead, agent) = Running::with_lead().await;
     let mut stream = soon("a stream", lead.streams.recv()).await.unwrap();
     stream.welcome(7, LEASE).await;
@@ -553,8 +563,8 @@ async fn what_the_operator_does_not_accept_is_refused_with_the_reason_and_never_
     };
     let reason = "its operator takes no instances of bank (accepts.namespaces)";
     assert_eq!((&instance.id, instance.reason.as_str()), (&foreign, reason));
-    let told = agent.driver.told();
-    assert!(told.is_empty(), "{told:?}");
+    let calls = agent.driver.calls();
+    assert!(calls.is_empty(), "{calls:?}");
     let metrics = agent.scrape().await;
     for line in [
         "HTTP/1.1 200 OK",

@@ -40,7 +40,7 @@ async fn a_host_that_reboots_without_leads_reaches_its_own_instance() {
     agent.end().await;
 
     let agent = Running::start(&authority, leads, state, FakeDriver::new()).await;
-    let mut node = ready_node(&authority, agent.door, "n1", 30).await;
+    let mut node = ready_node(&authority, agent.address, "n1", 30).await;
     agent.driver.reaches(&id(1), State::Starting).await;
     let mut rebooted = fake_cluster::Node::default();
     rebooted.apply(&table(30, 1));

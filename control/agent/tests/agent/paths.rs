@@ -56,7 +56,7 @@ async fn found(node: &FakeNode, address: SocketAddr) {
 
 async fn lead_hears(stream: &mut AgentStream, want: &[NodeCandidates]) {
     let has_them = |message| match message {
-        FromAgent::Conditions(told) => (told.candidates == want).then_some(()),
+        FromAgent::Conditions(conditions) => (conditions.candidates == want).then_some(()),
         _ => None,
     };
     stream.next("the candidates", has_them).await;
@@ -142,8 +142,8 @@ async fn candidates_and_relays_travel_to_the_leads_and_within_the_cluster_withou
     };
     stream.say(ToAgent::Conditions(mesh)).await;
     stream.say(tables()).await;
-    let second = ready_node(&authority, agent.door, "n2", 12).await;
-    let mut first = ready_node(&authority, agent.door, "n1", 12).await;
+    let second = ready_node(&authority, agent.address, "n2", 12).await;
+    let mut first = ready_node(&authority, agent.address, "n1", 12).await;
 
     let has_peers = |it: &Conditions| (!it.candidates.is_empty()).then(|| it.clone());
     let heard = first.conditions(has_peers).await;

@@ -20,8 +20,8 @@ use crate::{
 };
 
 /// The certificate that the agent presents.
-async fn shown_at(door: SocketAddr, tls: Arc<ClientConfig>) -> String {
-    let tcp = TcpStream::connect(door).await.unwrap();
+async fn shown_at(address: SocketAddr, tls: Arc<ClientConfig>) -> String {
+    let tcp = TcpStream::connect(address).await.unwrap();
     let name = SERVER_NAME.try_into().unwrap();
     let stream = TlsConnector::from(tls).connect(name, tcp).await.unwrap();
     CertificateInfo::of_peer(stream.get_ref().1)
@@ -38,12 +38,12 @@ async fn an_agent_shows_a_renewed_certificate_and_its_streams_go_on() {
     let is_agent = |role: &Role| matches!(role, Role::Agent { .. });
     let tls = node.client(&[b"h2"], is_agent).unwrap();
     let stream = agent.dial(&node, "n1").await.unwrap();
-    let before = shown_at(agent.door, tls.clone()).await;
-    assert_eq!(shown_at(agent.door, tls.clone()).await, before);
+    let before = shown_at(agent.address, tls.clone()).await;
+    assert_eq!(shown_at(agent.address, tls.clone()).await, before);
 
     authority.forge("agent/edge", "agent-edge", |_| {});
     soon("the new certificate", async {
-        while shown_at(agent.door, tls.clone()).await == before {
+        while shown_at(agent.address, tls.clone()).await == before {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     })
@@ -81,7 +81,7 @@ async fn an_agent_renews_a_certificate_of_a_lead_s_in_time_and_shows_the_new_one
     let is_agent = |role: &Role| matches!(role, Role::Agent { .. });
     let tls = node.client(&[b"h2"], is_agent).unwrap();
     soon("the new certificate", async {
-        while shown_at(agent.door, tls.clone()).await == before.fingerprint {
+        while shown_at(agent.address, tls.clone()).await == before.fingerprint {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     })
@@ -100,6 +100,6 @@ async fn an_agent_whose_certificate_nobody_renews_says_so_and_goes_on() {
     let node: Credentials = authority.issue("node/edge/n1");
     let is_agent = |role: &Role| matches!(role, Role::Agent { .. });
     let tls = node.client(&[b"h2"], is_agent).unwrap();
-    assert_eq!(shown_at(agent.door, tls).await, before);
+    assert_eq!(shown_at(agent.address, tls).await, before);
     agent.end().await;
 }

@@ -91,7 +91,7 @@ fn no_role_of_a_host_keeps_orders_that_are_forgotten_or_damaged() {
     ) else {
         unreachable!()
     };
-    let charge = json!({ "orders": orders, "cut_off": false, "contact": "settled" });
+    let lead_session = json!({ "orders": orders, "cut_off": false, "contact": "settled" });
     let mut worker = weft_agent::store::WorkerState {
         id: "host-id".to_owned(),
         ..Default::default()
@@ -105,10 +105,10 @@ fn no_role_of_a_host_keeps_orders_that_are_forgotten_or_damaged() {
     });
     fs::create_dir_all(state.path().join("worker/agent/1")).unwrap();
     for (file, text) in [
-        ("charge.json", charge.to_string()),
+        ("charge.json", lead_session.to_string()),
         ("worker.json", marker()),
         ("worker/worker.json", json!(worker).to_string()),
-        ("worker/agent/1/charge.json", charge.to_string()),
+        ("worker/agent/1/charge.json", lead_session.to_string()),
     ] {
         fs::write(state.path().join(file), text).unwrap();
     }

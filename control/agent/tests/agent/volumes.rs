@@ -51,8 +51,8 @@ async fn volumes_are_listed_and_deleted_on_a_lead_s_order() {
         ..Assignments::default()
     };
     stream.say(ToAgent::Assignments(orders)).await;
-    let mut told = driver.unwanted.subscribe();
-    let deletion = told.wait_for(|told| *told == unwanted);
+    let mut to_delete = driver.unwanted.subscribe();
+    let deletion = to_delete.wait_for(|to_delete| *to_delete == unwanted);
     soon("a deletion", deletion).await.unwrap();
     agent.end().await;
 }

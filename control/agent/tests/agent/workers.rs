@@ -102,14 +102,14 @@ impl Hosts {
         own.volumes.send_replace(Some([].into()));
         let state = Some(authority.state());
         let agent = Running::start(&authority, vec![lead.address], state, own).await;
-        let worker = RunningWorker::start(&authority, "w1", agent.door, &driver);
+        let worker = RunningWorker::start(&authority, "w1", agent.address, &driver);
         let mut stream = lead.stream().await;
         stream.welcome(7, LEASE).await;
         let has_joined = |report: &Report| report.nodes.contains_key("w1");
         assert!(!is_ready(&stream.report("a worker", has_joined).await));
         let tables = [("w1".to_owned(), table(10, 1))];
         stream.say(ToAgent::Tables(tables.into())).await;
-        let node = ready_node(&authority, agent.door, "w1", 10).await;
+        let node = ready_node(&authority, agent.address, "w1", 10).await;
         stream.report("a ready node", is_ready).await;
         stream.say(orders(11, [(id(1), run(writers))])).await;
         driver.reaches(&id(1), State::Starting).await;
@@ -136,11 +136,11 @@ impl Hosts {
         self.stream.say(ToAgent::Assignments(orders)).await;
     }
 
-    async fn call(&mut self, wish: CallOperation) -> CallEnds {
+    async fn call(&mut self, operation: CallOperation) -> CallEnds {
         let call = Call {
             number: "1".to_owned(),
             instance: id(1),
-            wish,
+            operation,
         };
         self.stream.say(ToAgent::Call(call)).await;
         let mut ends = soon("an answer", self.lead.calls.recv()).await.unwrap();
@@ -201,11 +201,15 @@ async fn volumes_ports_labels_and_load_pass_through_a_worker() {
     assert_eq!(host.labels["kubernetes.io/hostname"], "w1");
     assert_eq!(*hosts.driver.unwanted.borrow(), [volume.id]);
     let is_busy = |message| match message {
-        FromAgent::Conditions(told) => told.loads.iter().any(|it| it.percent > 0).then_some(()),
+        FromAgent::Conditions(conditions) => conditions
+            .loads
+            .iter()
+            .any(|it| it.percent > 0)
+            .then_some(()),
         _ => None,
     };
     hosts.stream.next("a load", is_busy).await;
-    assert_eq!(hosts.agent.driver.told(), []);
+    assert_eq!(hosts.agent.driver.calls(), []);
 }
 
 #[tokio::test]
@@ -247,7 +251,7 @@ async fn a_restart_of_the_worker_or_the_agent_starts_and_stops_nothing() {
     let report = hosts.stream.report("its absence", |it| !is_ready(it)).await;
     assert_eq!(phase(&report, 1), Some(Phase::Ready));
     let (authority, driver) = (&hosts.authority, &hosts.driver);
-    let worker = RunningWorker::start(authority, "w1", hosts.agent.door, driver);
+    let worker = RunningWorker::start(authority, "w1", hosts.agent.address, driver);
     hosts.stream.report("its return", is_ready).await;
 
     // The agent's file names a run directory that keeps no lease, so only a server outlasts its restart.
@@ -257,24 +261,24 @@ async fn a_restart_of_the_worker_or_the_agent_starts_and_stops_nothing() {
     driver.set(&id(1), State::Gone);
     let stopped = |report: &Report| phase(report, 1) == Some(Phase::Stopped);
     hosts.stream.report("a stop", stopped).await;
-    let told = driver.told();
+    let calls = driver.calls();
     let started = |epoch| DriverCall::Run(id(epoch), "w1".to_owned());
     let stop = DriverCall::Stop(id(1), Duration::from_secs(5));
-    assert_eq!(told[..3], [started(1), stop, started(2)]);
+    assert_eq!(calls[..3], [started(1), stop, started(2)]);
     hosts.agent.end().await;
     worker.end().await;
     drop(hosts.node);
 
     let (leads, state) = (vec![hosts.lead.address], Some(authority.state()));
     let agent = Running::start(authority, leads, state, FakeDriver::new()).await;
-    let _worker = RunningWorker::start(authority, "w1", agent.door, driver);
+    let _worker = RunningWorker::start(authority, "w1", agent.address, driver);
     let mut stream = hosts.lead.stream().await;
     stream.welcome(7, LEASE).await;
     driver.set(&id(2), State::Silent);
     let is_heard = |report: &Report| phase(report, 2) == Some(Phase::NotReady);
     stream.report("the worker's word", is_heard).await;
-    assert_eq!(agent.driver.told(), []);
-    let mut later = driver.told().split_off(3);
+    assert_eq!(agent.driver.calls(), []);
+    let mut later = driver.calls().split_off(3);
     later.retain(|it| *it != DriverCall::Forget(id(1)));
     assert_eq!(later, []);
 }
@@ -300,7 +304,7 @@ async fn a_restarted_agent_learns_the_cpu_use_of_a_workers_idle_instance() {
     let (authority, driver) = (&hosts.authority, &hosts.driver);
     driver.is_idle.send_replace(true);
     let front = Arc::new(TcpListener::bind("127.0.0.1:0").await.unwrap());
-    let forwarding = tokio::spawn(forward(front.clone(), hosts.agent.door));
+    let forwarding = tokio::spawn(forward(front.clone(), hosts.agent.address));
     let _worker = RunningWorker::start(authority, "w1", front.local_addr().unwrap(), driver);
     hosts.stream.next("an idle instance", is_idle).await;
     hosts.agent.end().await;
@@ -308,7 +312,7 @@ async fn a_restarted_agent_learns_the_cpu_use_of_a_workers_idle_instance() {
 
     let (leads, state) = (vec![hosts.lead.address], Some(authority.state()));
     let agent = Running::start(authority, leads, state, FakeDriver::new()).await;
-    let forwarding = tokio::spawn(forward(front, agent.door));
+    let forwarding = tokio::spawn(forward(front, agent.address));
     let mut stream = hosts.lead.stream().await;
     stream.welcome(7, LEASE).await;
     stream.say(orders(12, [(id(1), run(Writers::Many))])).await;
@@ -324,16 +328,16 @@ async fn a_second_host_with_the_same_certificate_stops_what_it_has() {
         unreachable!()
     };
     weft_agent_driver::Driver::run(&other, &id(1), "w1", &copy);
-    let _twin = RunningWorker::start(&hosts.authority, "twin", hosts.agent.door, &other);
+    let _twin = RunningWorker::start(&hosts.authority, "twin", hosts.agent.address, &other);
     other.reaches(&id(1), State::Stopping).await;
-    assert_eq!(hosts.driver.told().len(), 1);
+    assert_eq!(hosts.driver.calls().len(), 1);
 }
 
 #[tokio::test]
 async fn a_revoked_worker_stops_its_instance_which_runs_on_another_host() {
     let hosts = Hosts::start(Writers::Many).await;
     hosts.stream.say(tables(12)).await;
-    let _own = ready_node(&hosts.authority, hosts.agent.door, "n1", 12).await;
+    let _own = ready_node(&hosts.authority, hosts.agent.address, "n1", 12).await;
     let holder = "weft://m/node/edge/w1".to_owned();
     let revoking = hosts.order(|it| it.revoked.holders = [(holder, u64::MAX)].into());
     revoking.await;
@@ -354,6 +358,6 @@ async fn the_certificate_of_a_kubernetes_node_admits_no_worker() {
             .push(unit, CertificateInfo::NOT_RENEWABLE);
     });
     let credentials = Credentials::load(&dir).unwrap();
-    let _worker = RunningWorker::start_as(&credentials, dir, agent.door, &FakeDriver::new());
+    let _worker = RunningWorker::start_as(&credentials, dir, agent.address, &FakeDriver::new());
     Log::says(&["refused a worker", "is for a Kubernetes node"]).await;
 }

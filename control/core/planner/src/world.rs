@@ -84,7 +84,7 @@ pub struct World {
     vips: BTreeMap<IpAddr, (ServiceName, u64)>,
     streams: Streams,
     /// Each cluster's last report, its session, and the instances to report again.
-    said: BTreeMap<Name, (u64, Report, BTreeSet<InstanceId>)>,
+    last_reports: BTreeMap<Name, (u64, Report, BTreeSet<InstanceId>)>,
     /// Never expires here, so only a change can place a pending instance.
     tried: PlanCache,
 }
@@ -250,7 +250,7 @@ impl World {
             faults: network::Faults::default(),
             vips: BTreeMap::new(),
             streams: Streams::default(),
-            said: BTreeMap::new(),
+            last_reports: BTreeMap::new(),
             tried: PlanCache::for_ms(u64::MAX),
         };
         assert_eq!(world.one(Command::InitMesh(mesh())), Ok(Applied::Changed));
@@ -446,7 +446,7 @@ impl World {
                     self.kb
                         .bindings()
                         .unsettled(self.kb.meta(), cluster, &report.instances);
-                self.said
+                self.last_reports
                     .insert(cluster.clone(), (session, report, unsettled));
             }
         }
@@ -490,7 +490,7 @@ impl World {
         let anew = reports::reported(&self.kb, cluster, session);
         let anew = anew.map(|(after, last)| changes(after, &last, &BTreeSet::new()));
         let after = self.kb.clusters()[cluster].reported_index;
-        let known = self.said.get(cluster);
+        let known = self.last_reports.get(cluster);
         let known = known.filter(|(then, ..)| *then == session && !self.index.is_multiple_of(8));
         let known = known.map(|(_, last, unsettled)| changes(after, last, unsettled));
         let whole = Command::Report {
@@ -499,12 +499,12 @@ impl World {
             report: Box::new(report.clone()),
         };
         for changes in anew.iter().chain(&known).filter(|_| self.cross_checks()) {
-            let [told, of_all] = [changes, &whole].map(|command| {
+            let [of_changes, of_all] = [changes, &whole].map(|command| {
                 let mut kb = self.kb.clone();
                 apply(&mut kb, self.now_ms, command.clone()).unwrap();
                 kb
             });
-            assert!(told == of_all, "{changes:?} is not {whole:?}");
+            assert!(of_changes == of_all, "{changes:?} is not {whole:?}");
         }
         match self.index % 3 {
             0 => anew.or(known).unwrap_or(whole),

@@ -237,7 +237,7 @@ fn apply_one(kb: &mut KnowledgeBase, command: &Command) -> Outcome {
             kb.access
                 .invite(&kb.meta, &kb.clusters, cluster, hash, *lasts_ms, sealed)
         }
-        Command::InviteMany(wish) => kb.access.invite_many(&kb.meta, wish),
+        Command::InviteMany(invite) => kb.access.invite_many(&kb.meta, invite),
         Command::RevokeJoinString { name } => kb.access.revoke_reusable(name),
         Command::Share { lead, shares } => Ok(kb.access.share(lead, shares.as_ref())),
         Command::Withdraw { cluster } => kb.access.withdraw(cluster),

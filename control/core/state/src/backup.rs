@@ -59,12 +59,12 @@ pub enum BackupError {
         "the backup is encrypted with another CA's key: restore it on leads that have the backup.key of its mesh, or a certificate from its CA's folder"
     )]
     Sealed,
-    #[error("the backup is damaged: its checksum is {found}, not {said}")]
+    #[error("the backup is damaged: its checksum is {found}, not {expected}")]
     Damaged {
         /// The computed checksum.
         found: String,
         /// The checksum in the header.
-        said: String,
+        expected: String,
     },
 }
 
@@ -175,7 +175,7 @@ pub fn parts(text: &str) -> Result<(Header, &str), BackupError> {
     if found != header.checksum {
         return Err(BackupError::Damaged {
             found,
-            said: header.checksum,
+            expected: header.checksum,
         });
     }
     Ok((header, body))

@@ -341,7 +341,7 @@ impl Declarations {
     }
 
     /// Gives a backup's exports the `present` pods, and takes the present's clients, NetworkPolicies and owners.
-    pub(crate) fn face_declarations(
+    pub(crate) fn merge_present_declarations(
         &mut self,
         meta: &Meta,
         numbers: &mut Numbers,

@@ -110,7 +110,7 @@ fn a_node_may_differ_from_its_cluster_but_must_exist() {
 }
 
 #[test]
-fn without_a_wish_the_first_willing_site_has_the_lead() {
+fn the_first_willing_site_has_the_lead_unless_one_asks_for_it() {
     let spec = parse("clusters: [{name: x, lead: false}, {name: y}, {name: z}]").unwrap();
     let leads: Vec<_> = spec.sites.iter().map(|site| site.lead.as_deref()).collect();
     assert_eq!(leads, [None, Some("a"), None]);

@@ -66,7 +66,7 @@ fn a_packet_waits_as_long_as_its_sites_are_apart() {
 }
 
 #[test]
-fn what_is_not_between_two_sites_is_dropped() {
+fn a_packet_that_is_not_between_two_sites_is_dropped() {
     let mut wan = wan_of(Spec::default());
     for (source, destination) in [
         ([100, 127, 1, 0], [100, 64, 3, 11]),

@@ -278,7 +278,7 @@ impl Connections {
             let lead = lead.to_owned();
             let is_it = move |role: &Role| matches!(role, Role::Lead { name } if *name == lead);
             let tls = self.credentials.client(&[b"h2"], is_it);
-            let tls = tls.expect("the credentials opened this lead's own door before");
+            let tls = tls.expect("the credentials opened this lead's own listener before");
             let ping = if is_bulk { line::BUSY_PING } else { PROBE };
             lazily(
                 tls,

@@ -115,7 +115,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_door_opens_for_one_role_only() {
+    fn each_route_admits_one_role() {
         let name = || "x".to_owned();
         let roles = [
             ("lead", Role::Lead { name: name() }),
@@ -136,7 +136,7 @@ mod tests {
                 },
             ),
         ];
-        let doors = [
+        let routes = [
             ("/v1/applications", "user"),
             ("/v1/status", "user"),
             ("/openapi.json", "user"),
@@ -157,7 +157,7 @@ mod tests {
             ("//v1/applications", "nobody"),
             ("/../v1/status", "nobody"),
         ];
-        for (path, opens_for) in doors {
+        for (path, opens_for) in routes {
             for (name, role) in &roles {
                 let want = if *name == opens_for {
                     Ok(())

@@ -158,7 +158,7 @@ impl Issuer {
         (now_ms, issued_ms): (u64, u64),
         renewable: Renewable,
     ) -> Result<IssuedCertificate, IssueError> {
-        let wish = parse(request)?;
+        let csr = parse(request)?;
         let (own, signer) = self.signer()?;
         let bad = |why: &dyn std::fmt::Display| self.bad(why);
         let ends = own
@@ -181,7 +181,7 @@ impl Issuer {
                         CertificateInfo::NOT_RENEWABLE,
                     );
                 }
-                params.signed_by(&wish.public_key, &signer)
+                params.signed_by(&csr.public_key, &signer)
             })
             .map_err(|error| bad(&error))?;
         let chain = format!("{}{}", signed.pem(), self.read(CERTIFICATE)?);
@@ -242,15 +242,15 @@ pub fn parse(request: &str) -> Result<CertificateSigningRequestParams, IssueErro
     if request.len() > LONGEST {
         return Err(bad(format!("it has more than {LONGEST} bytes")));
     }
-    let wish = CertificateSigningRequestParams::from_pem(request)
+    let csr = CertificateSigningRequestParams::from_pem(request)
         .map_err(|error| bad(error.to_string()))?;
     let good = [
         &PKCS_ECDSA_P256_SHA256,
         &PKCS_ECDSA_P384_SHA384,
         &PKCS_ED25519,
     ];
-    if good.contains(&wish.public_key.algorithm()) {
-        Ok(wish)
+    if good.contains(&csr.public_key.algorithm()) {
+        Ok(csr)
     } else {
         Err(bad(
             "its key type is not ECDSA P-256, P-384 or Ed25519".to_owned()
@@ -278,12 +278,12 @@ mod tests {
         /// A mesh with a lead that signs.
         fn new() -> Self {
             let dir = tempfile::tempdir().unwrap();
-            let wish = MeshOptions {
+            let options = MeshOptions {
                 name: "demo".to_owned(),
                 prefix4: None,
                 prefix6: None,
             };
-            init(&dir.path().join("ca"), &wish).unwrap();
+            init(&dir.path().join("ca"), &options).unwrap();
             let mesh = Self { dir };
             delegate(&mesh.path("ca"), "a", &mesh.path("a")).unwrap();
             mesh
@@ -372,7 +372,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_request_is_refused() {
+    fn a_malformed_signing_request_is_refused() {
         let mesh = Mesh::new();
         let edge = identity("weft://demo/agent/edge");
         let good = request(&KeyPair::generate().unwrap());

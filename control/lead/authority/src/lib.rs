@@ -63,8 +63,8 @@ impl MeshOptions {
 ///
 /// # Errors
 /// If the options are invalid, or a file exists or cannot be written.
-pub fn init(dir: &Path, wish: &MeshOptions) -> Result<MeshFile, AuthorityError> {
-    let mesh = mesh(wish)?;
+pub fn init(dir: &Path, options: &MeshOptions) -> Result<MeshFile, AuthorityError> {
+    let mesh = mesh(options)?;
     let paths = ["ca.crt", "ca.key", "mesh.json"].map(|name| dir.join(name));
     refuse_existing(&paths)?;
     let failed = |source| AuthorityError::Certificate {
@@ -158,19 +158,19 @@ pub fn delegate_for(
     Ok(identity)
 }
 
-fn mesh(wish: &MeshOptions) -> Result<MeshFile, AuthorityError> {
-    check_label("mesh", &wish.name)?;
-    if let Some(prefix4) = wish.prefix4 {
+fn mesh(options: &MeshOptions) -> Result<MeshFile, AuthorityError> {
+    check_label("mesh", &options.name)?;
+    if let Some(prefix4) = options.prefix4 {
         check_prefix4(prefix4)?;
     }
-    let prefix6 = match wish.prefix6 {
+    let prefix6 = match options.prefix6 {
         Some(prefix6) => check_prefix6(prefix6)?,
         None => random_prefix6()?,
     };
     Ok(MeshFile {
-        name: wish.name.clone(),
+        name: options.name.clone(),
         prefix6,
-        prefix4: wish.prefix4,
+        prefix4: options.prefix4,
         seed: u64::from_be_bytes(random()?),
     })
 }
@@ -231,7 +231,7 @@ mod tests {
 
     use super::*;
 
-    fn wish(name: &str) -> MeshOptions {
+    fn options(name: &str) -> MeshOptions {
         MeshOptions {
             name: name.to_owned(),
             prefix4: Some(DEFAULT_PREFIX4),
@@ -243,7 +243,7 @@ mod tests {
     fn an_issued_certificate_is_its_role_and_serves_both_sides_of_tls() {
         let dir = tempfile::tempdir().unwrap();
         let ca = dir.path().join("ca");
-        let mesh = init(&ca, &wish("demo")).unwrap();
+        let mesh = init(&ca, &options("demo")).unwrap();
         assert_eq!(MeshFile::load(&ca.join("mesh.json")).unwrap(), mesh);
         let out = dir.path().join("edge");
         let role = Role::Agent {
@@ -264,10 +264,10 @@ mod tests {
     #[test]
     fn nothing_is_overwritten() {
         let dir = tempfile::tempdir().unwrap();
-        init(dir.path(), &wish("demo")).unwrap();
+        init(dir.path(), &options("demo")).unwrap();
         let before = fs::read(dir.path().join("ca.key")).unwrap();
         assert!(matches!(
-            init(dir.path(), &wish("demo")),
+            init(dir.path(), &options("demo")),
             Err(AuthorityError::Exists { .. })
         ));
         assert_eq!(fs::read(dir.path().join("ca.key")).unwrap(), before);
@@ -285,14 +285,14 @@ mod tests {
 
     #[test]
     fn two_meshes_differ_in_prefix_and_seed() {
-        let [a, b] = [(); 2].map(|()| mesh(&wish("m")).unwrap());
+        let [a, b] = [(); 2].map(|()| mesh(&options("m")).unwrap());
         assert_ne!((a.prefix6, a.seed), (b.prefix6, b.seed));
         assert_eq!(a.prefix6.prefix_len(), 48);
         assert_eq!(a.prefix6.addr().octets()[0], 0xfd);
     }
 
     #[test]
-    fn a_bad_wish_is_refused_with_its_field() {
+    fn a_bad_option_is_refused_with_its_field() {
         let cases: [(&str, Option<&str>, Option<&str>, &str); 6] = [
             ("Demo", None, None, "mesh: \"Demo\""),
             ("m", Some("10.16.0.0/20"), None, "prefix4: 10.16.0.0/20"),
@@ -302,12 +302,12 @@ mod tests {
             ("m", None, Some("fd00::1/48"), "prefix6: fd00::1/48"),
         ];
         for (name, prefix4, prefix6, start) in cases {
-            let wish = MeshOptions {
+            let options = MeshOptions {
                 name: name.to_owned(),
                 prefix4: prefix4.map(|text| text.parse().unwrap()),
                 prefix6: prefix6.map(|text| text.parse().unwrap()),
             };
-            let error = mesh(&wish).unwrap_err().to_string();
+            let error = mesh(&options).unwrap_err().to_string();
             assert!(error.starts_with(start), "{error}");
         }
     }

@@ -215,12 +215,12 @@ mod tests {
 
     fn new_mesh() -> tempfile::TempDir {
         let dir = tempfile::tempdir().unwrap();
-        let wish = MeshOptions {
+        let options = MeshOptions {
             name: "demo".to_owned(),
             prefix4: None,
             prefix6: None,
         };
-        init(&dir.path().join("ca"), &wish).unwrap();
+        init(&dir.path().join("ca"), &options).unwrap();
         dir
     }
 
@@ -334,12 +334,12 @@ mod tests {
         let (ca, other) = (&dir.path().join("ca"), &dir.path().join("other"));
         let error = renew(ca, dir.path()).unwrap_err();
         assert!(error.to_string().contains("tls.crt"), "{error}");
-        let wish = MeshOptions {
+        let options = MeshOptions {
             name: "else".to_owned(),
             prefix4: None,
             prefix6: None,
         };
-        init(other, &wish).unwrap();
+        init(other, &options).unwrap();
         let out = dir.path().join("ann");
         issue(other, ann(), &out).unwrap();
         let before = fs::read(out.join("tls.crt")).unwrap();

@@ -204,7 +204,7 @@ async fn session(
     let (alive, newest_alive) = watch::channel(None);
     let (conditions, newest_conditions) = watch::channel(Conditions::default());
     let (facts, newest_facts) = watch::channel(None);
-    let (reached, told) = watch::channel(None);
+    let (reached, resume_point) = watch::channel(None);
     let (declared, newest_declared) = watch::channel(declared::Inbox::default());
     let heard = LatestMessages {
         declared,
@@ -229,7 +229,7 @@ async fn session(
         ended = facts::keep(lead, limits, (cluster, session), newest_facts) => ended,
         ended = volumes::keep(lead, limits, (cluster, session), newest_volumes) => ended,
         ended = declared::keep(lead, limits, (cluster, session), newest_declared, &outbound) => ended,
-        ended = renew(lead, (cluster, session), newest_alive, &outbound, &told) => ended,
+        ended = renew(lead, (cluster, session), newest_alive, &outbound, &resume_point) => ended,
         ended = push(clusters, (cluster, session), &outbound, sent, &reached) => ended,
     }
 }
@@ -559,7 +559,7 @@ async fn renew(
     (cluster, session): (&Name, u64),
     mut newest: watch::Receiver<Option<(u64, u32)>>,
     outbound: &Sender,
-    told: &watch::Receiver<Option<ResumePoint>>,
+    resume_point: &watch::Receiver<Option<ResumePoint>>,
 ) -> Result<(), Status> {
     let (mut sent_point, mut sent_leads) = (None, Vec::new());
     while newest.changed().await.is_ok() {
@@ -573,7 +573,7 @@ async fn renew(
         };
         match lead.ask(ask).await {
             Ok(Answer::Renewed) => {
-                let (mut reached, mut leads) = (told.borrow().clone(), lead.addresses());
+                let (mut reached, mut leads) = (resume_point.borrow().clone(), lead.addresses());
                 if std::mem::replace(&mut sent_point, reached.clone()) == reached {
                     reached = None;
                 }

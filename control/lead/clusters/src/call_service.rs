@@ -74,7 +74,7 @@ pub(crate) async fn relay(
 ) -> Result<CallChannel, Status> {
     let lead = lead.to_owned();
     let is_it = move |role: &Role| matches!(role, Role::Lead { name } if *name == lead);
-    let scavenger = matches!(opening.wish, CallOperation::Upload(_)).then(Scavenger::start);
+    let scavenger = matches!(opening.operation, CallOperation::Upload(_)).then(Scavenger::start);
     let channel = dial_yielding(credentials, address, is_it, scavenger.clone());
     let channel = channel.map_err(|error| Status::unavailable(error.to_string()))?;
     let (to, frames) = mpsc::channel(QUEUE);
@@ -148,7 +148,7 @@ impl RelayDoor for Clusters {
             ));
         };
         // An offer that names no cluster is for this lead.
-        if let (CallOperation::Upload(offer), "") = (opening.wish.clone(), &*opening.cluster) {
+        if let (CallOperation::Upload(offer), "") = (opening.operation.clone(), &*opening.cluster) {
             let body = own.filter_map(|frame| match frame {
                 Ok(Frame::Input(bytes)) => Some(bytes),
                 _ => None,

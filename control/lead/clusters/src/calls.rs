@@ -138,7 +138,7 @@ impl Calls {
         let call = ToAgent::Call(Call {
             number,
             instance: opening.instance.clone(),
-            wish: opening.wish.clone(),
+            operation: opening.operation.clone(),
         });
         let answered = async {
             agent.send(Ok(call)).await.ok()?;

@@ -257,25 +257,26 @@ mod tests {
             })]),
             instances: vec![instance("fd00:1:2:0:0:77:0:2", 5)],
         };
-        let mut said = honest.clone();
-        assert_eq!(confine(&base, &fog, &mut said), Vec::<String>::new());
-        assert_eq!(said, honest);
+        let mut claimed = honest.clone();
+        assert_eq!(confine(&base, &fog, &mut claimed), Vec::<String>::new());
+        assert_eq!(claimed, honest);
 
-        let mut said = honest.clone();
-        said.nodes.insert("m2".to_owned(), theirs.report.clone());
-        said.instances.push(instance(&of_edge, 6));
-        said.instances
+        let mut claimed = honest.clone();
+        claimed.nodes.insert("m2".to_owned(), theirs.report.clone());
+        claimed.instances.push(instance(&of_edge, 6));
+        claimed
+            .instances
             .push(instance("fd00:1:2:0:0:77:0:2", 1 << 40));
-        let left_out = confine(&base, &fog, &mut said);
+        let left_out = confine(&base, &fog, &mut claimed);
         assert_eq!(left_out.len(), 3, "{left_out:?}");
         assert!(left_out[0].contains("the public key of node n1 of cluster edge"));
-        assert!(said.nodes["m2"].public_key.is_empty());
-        assert_eq!(said.nodes["m1"], honest.nodes["m1"]);
-        assert_eq!(said.instances.len(), 2);
-        assert_eq!(said.instances[0], honest.instances[0]);
-        assert_eq!(said.instances[1].endpoint, None);
+        assert!(claimed.nodes["m2"].public_key.is_empty());
+        assert_eq!(claimed.nodes["m1"], honest.nodes["m1"]);
+        assert_eq!(claimed.instances.len(), 2);
+        assert_eq!(claimed.instances[0], honest.instances[0]);
+        assert_eq!(claimed.instances[1].endpoint, None);
         // The cluster that owns that key and address may report them.
-        let mut own = said.clone();
+        let mut own = claimed.clone();
         own.nodes.insert("n1".to_owned(), theirs.report.clone());
         own.instances = vec![instance(&of_edge, 6)];
         own.instances[0].node = "n1".to_owned();
@@ -304,15 +305,15 @@ mod tests {
             (15, vec![on("n1")], 1),
         ] {
             *base.raw().level = level;
-            let mut said = Report::default();
-            said.instances.push(instance("fd00:1:2:0:0:77:0:2", 5));
-            said.instances[0].terminating = pods;
-            confine(&base, &edge(), &mut said);
+            let mut claimed = Report::default();
+            claimed.instances.push(instance("fd00:1:2:0:0:77:0:2", 5));
+            claimed.instances[0].terminating = pods;
+            confine(&base, &edge(), &mut claimed);
             let logged = TerminatingPod {
                 is_serving: level >= 15,
                 ..on("n1")
             };
-            assert_eq!(said.instances[0].terminating, vec![logged; kept]);
+            assert_eq!(claimed.instances[0].terminating, vec![logged; kept]);
         }
     }
 
@@ -326,30 +327,30 @@ mod tests {
             .map(|(name, node)| (name.to_string(), node.report.clone()));
         let nodes = nodes.collect();
         let of = |name: &str| instance(&format!("fd00:1:2:0:0:{:x}:0:2", known[name].number), 5);
-        let mut said = Report {
+        let mut claimed = Report {
             nodes,
             instances: vec![of("n1"), of("n2")],
         };
-        for (instance, node) in said.instances.iter_mut().zip(["n1", "n2"]) {
+        for (instance, node) in claimed.instances.iter_mut().zip(["n1", "n2"]) {
             instance.node = node.to_owned();
         }
-        let honest = said.clone();
-        assert_eq!(confine(&base, &edge(), &mut said), Vec::<String>::new());
-        assert_eq!(said, honest);
+        let honest = claimed.clone();
+        assert_eq!(confine(&base, &edge(), &mut claimed), Vec::<String>::new());
+        assert_eq!(claimed, honest);
 
-        said.nodes.get_mut("n1").unwrap().public_key = "key of n2".to_owned();
-        said.instances[0].endpoint = said.instances[1].endpoint.clone();
-        let left_out = confine(&base, &edge(), &mut said);
+        claimed.nodes.get_mut("n1").unwrap().public_key = "key of n2".to_owned();
+        claimed.instances[0].endpoint = claimed.instances[1].endpoint.clone();
+        let left_out = confine(&base, &edge(), &mut claimed);
         assert_eq!(left_out.len(), 2, "{left_out:?}");
         assert!(
             left_out
                 .iter()
                 .all(|it| it.contains("of node n2 of cluster edge"))
         );
-        assert!(said.nodes["n1"].public_key.is_empty() && !said.nodes["n1"].ready);
-        assert_eq!(said.nodes["n2"], honest.nodes["n2"]);
-        assert_eq!(said.instances[0].endpoint, None);
-        assert_eq!(said.instances[1], honest.instances[1]);
+        assert!(claimed.nodes["n1"].public_key.is_empty() && !claimed.nodes["n1"].ready);
+        assert_eq!(claimed.nodes["n2"], honest.nodes["n2"]);
+        assert_eq!(claimed.instances[0].endpoint, None);
+        assert_eq!(claimed.instances[1], honest.instances[1]);
 
         // A machine that was given another name keeps its key.
         let mut renamed = honest.clone();
@@ -375,14 +376,14 @@ mod tests {
             // A VIP.
             "fd00:1:2:1000:0:5::",
         ] {
-            let mut said = Report {
+            let mut claimed = Report {
                 nodes: BTreeMap::new(),
                 instances: vec![instance(outside, 5)],
             };
-            said.instances[0].node = "n1".to_owned();
-            let left_out = confine(&base, &edge(), &mut said);
+            claimed.instances[0].node = "n1".to_owned();
+            let left_out = confine(&base, &edge(), &mut claimed);
             assert_eq!(left_out.len(), 1, "{outside}: {left_out:?}");
-            assert_eq!(said.instances[0].endpoint, None, "{outside}");
+            assert_eq!(claimed.instances[0].endpoint, None, "{outside}");
         }
         // A VIP and two from elsewhere; the first of a block that nobody has may be one from before a restore.
         for (addr4, is_taken) in [
@@ -397,15 +398,15 @@ mod tests {
             with.endpoint.as_mut().unwrap().addr4 = Some(addr4);
             let mut node = base.clusters()[&edge()].nodes["n1"].report.clone();
             node.used4 = vec![addr4];
-            let mut said = Report {
+            let mut claimed = Report {
                 nodes: BTreeMap::from([("n1".to_owned(), node)]),
                 instances: vec![with],
             };
-            let left_out = confine(&base, &edge(), &mut said);
+            let left_out = confine(&base, &edge(), &mut claimed);
             assert_eq!(left_out.is_empty(), is_taken, "{addr4}: {left_out:?}");
-            let endpoint = said.instances[0].endpoint.as_ref().unwrap();
+            let endpoint = claimed.instances[0].endpoint.as_ref().unwrap();
             assert_eq!(endpoint.addr4, is_taken.then_some(addr4));
-            assert_eq!(said.nodes["n1"].used4.is_empty(), !is_taken);
+            assert_eq!(claimed.nodes["n1"].used4.is_empty(), !is_taken);
         }
     }
 
@@ -418,10 +419,10 @@ mod tests {
         let block = base.meta().mesh().unwrap().block_of(addr4).unwrap();
         let nodes = &mut base.raw().clusters.get_mut(&edge()).unwrap().nodes;
         nodes.get_mut("n1").unwrap().blocks4.insert(block, None);
-        let mut said = Report::default();
-        said.instances.push(instance("fd00:1:2:0:0:77:0:2", 5));
-        said.instances[0].endpoint.as_mut().unwrap().addr4 = Some(addr4);
-        confine(&base, &"fog".parse().unwrap(), &mut said);
-        assert_eq!(said.instances[0].endpoint.as_ref().unwrap().addr4, None);
+        let mut claimed = Report::default();
+        claimed.instances.push(instance("fd00:1:2:0:0:77:0:2", 5));
+        claimed.instances[0].endpoint.as_mut().unwrap().addr4 = Some(addr4);
+        confine(&base, &"fog".parse().unwrap(), &mut claimed);
+        assert_eq!(claimed.instances[0].endpoint.as_ref().unwrap().addr4, None);
     }
 }

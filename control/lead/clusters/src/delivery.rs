@@ -228,7 +228,7 @@ impl Clusters {
         let failed = |error: std::io::Error| error.to_string();
         let mut file = tokio::fs::File::open(path).await.map_err(failed)?;
         let bytes = file.metadata().await.map_err(failed)?.len();
-        let wish = CallOperation::Upload(UploadOffer {
+        let operation = CallOperation::Upload(UploadOffer {
             namespace: namespace.clone(),
             digest: digest.clone(),
             bytes,
@@ -239,7 +239,7 @@ impl Clusters {
                     .call(Opening {
                         cluster: cluster.to_string(),
                         instance,
-                        wish,
+                        operation,
                     })
                     .await;
                 called.map_err(|it| control_api::http::Problem::from(it).error)?
@@ -253,7 +253,7 @@ impl Clusters {
                 let opening = Opening {
                     cluster: String::new(),
                     instance,
-                    wish,
+                    operation,
                 };
                 let credentials = self
                     .credentials

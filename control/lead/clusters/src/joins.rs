@@ -53,15 +53,19 @@ pub(crate) struct JoinService(pub(crate) Arc<Lead>);
 impl JoinDoor for JoinService {
     async fn join(&self, request: Request<JoinRequest>) -> Result<Response<Joined>, Status> {
         let peer = request.extensions().get::<Peer>().copied();
-        let said = request.into_inner();
-        let joined = join(&self.0, &said, None).await;
+        let message = request.into_inner();
+        let joined = join(&self.0, &message, None).await;
         match &joined {
-            Ok(_) => tracing::info!(?peer, cluster = said.cluster, "a cluster joined the mesh"),
+            Ok(_) => tracing::info!(
+                ?peer,
+                cluster = message.cluster,
+                "a cluster joined the mesh"
+            ),
             Err(status) => {
                 let why = status.message();
                 tracing::warn!(
                     ?peer,
-                    cluster = ?said.cluster,
+                    cluster = ?message.cluster,
                     why,
                     help = "usually the host needs a new string from weft cluster join-string",
                     "refused to let a cluster join the mesh"
@@ -101,9 +105,9 @@ impl JoinDoor for JoinService {
         request: Request<NodeJoinRequest>,
     ) -> Result<Response<Joined>, Status> {
         let peer = request.extensions().get::<Peer>().copied();
-        let said = request.into_inner();
-        let (cluster, node) = (&said.join.cluster, parse_name(&said.node)?);
-        let joined = join(&self.0, &said.join, Some(&node)).await;
+        let message = request.into_inner();
+        let (cluster, node) = (&message.join.cluster, parse_name(&message.node)?);
+        let joined = join(&self.0, &message.join, Some(&node)).await;
         match &joined {
             Ok(_) => tracing::info!(?peer, cluster, %node, "a host joined its cluster"),
             Err(status) => {
@@ -128,12 +132,12 @@ fn parse_name(text: &str) -> Result<Name, Status> {
 }
 
 /// Exchanges a token for the certificate of `node`, or of the cluster's agent.
-async fn join(lead: &Lead, said: &JoinRequest, node: Option<&Name>) -> Result<Joined, Status> {
-    let cluster = parse_name(&said.cluster)?;
+async fn join(lead: &Lead, message: &JoinRequest, node: Option<&Name>) -> Result<Joined, Status> {
+    let cluster = parse_name(&message.cluster)?;
     let role = node.map_or_else(|| agent(&cluster), |it| node_role(&cluster, it));
     let (hash, request) = (
-        fingerprint(said.secret.as_bytes()),
-        request_print(&said.request),
+        fingerprint(message.secret.as_bytes()),
+        request_print(&message.request),
     );
     let applicant = Applicant {
         cluster: &cluster,
@@ -160,7 +164,7 @@ async fn join(lead: &Lead, said: &JoinRequest, node: Option<&Name>) -> Result<Jo
     let chain = match known {
         Some(chain) => chain,
         None => {
-            let issued = issue(lead, role, &said.request, Renewable::Yes)?;
+            let issued = issue(lead, role, &message.request, Renewable::Yes)?;
             let join = Box::new(Join {
                 cluster: cluster.clone(),
                 hash: hash.clone(),
@@ -242,14 +246,14 @@ impl RenewDoor for Renewals {
     ) -> Result<Response<Certificate>, Status> {
         let cluster = cluster_of(request.extensions().get::<Identity>())?;
         let shown = shown_in(&request)?;
-        let said = request.into_inner();
-        let node = &said.node;
+        let message = request.into_inner();
+        let node = &message.node;
         if !is_node_name(node) {
             return Err(Status::invalid_argument(format!(
                 "{node:?} is not a valid node name: use a-z, 0-9, '-' and '.'"
             )));
         }
-        let signed = sign_node(&self.lead, &cluster, &shown, &said).await;
+        let signed = sign_node(&self.lead, &cluster, &shown, &message).await;
         match &signed {
             Ok(_) => tracing::info!(%cluster, node, "issued a node certificate"),
             Err(status) => {
@@ -277,34 +281,34 @@ async fn sign_node(
     lead: &Lead,
     cluster: &Name,
     shown: &CertificateInfo,
-    said: &NodeRequest,
+    message: &NodeRequest,
 ) -> Result<IssuedCertificate, Status> {
     let role = Role::Node {
         cluster: cluster.to_string(),
-        node: said.node.clone(),
+        node: message.node.clone(),
     };
-    let renewable = match said.is_renewable {
+    let renewable = match message.is_renewable {
         true => Renewable::Yes,
         false => Renewable::No,
     };
-    if !said.is_renewable
+    if !message.is_renewable
         && !lead.replica.read(|base| {
             base.access()
                 .records_all_nodes(base.meta(), base.clusters(), cluster)
         })
     {
-        return issue(lead, role, &said.request, renewable);
+        return issue(lead, role, &message.request, renewable);
     }
     let request = NodeRenewal {
         cluster: cluster.clone(),
-        node: parse_name(&said.node)?,
+        node: parse_name(&message.node)?,
         shown: shown.fingerprint.clone(),
         shown_issued_ms: shown.issued_ms,
         shown_ends_ms: 0,
     };
     // The join of a moment ago may have revoked this name, and the certificate must be dated after that.
     lead.catch_up().await.map_err(unavailable)?;
-    let issued = issue(lead, role, &said.request, renewable)?;
+    let issued = issue(lead, role, &message.request, renewable)?;
     let issued_ms = issued.shown.issued_ms;
     let signing = Box::new(NodeSigning { request, issued_ms });
     commit(lead, cluster, Command::SignNode(signing)).await?;
@@ -315,9 +319,9 @@ async fn renew(
     lead: &Lead,
     cluster: &Name,
     shown: &CertificateInfo,
-    said: &RenewRequest,
+    message: &RenewRequest,
 ) -> Result<Certificate, Status> {
-    let issued = reissue(lead, shown, said)?;
+    let issued = reissue(lead, shown, message)?;
     let renewal = Renewal {
         cluster: cluster.clone(),
         shown: shown.fingerprint.clone(),
@@ -367,13 +371,13 @@ fn issue(
 fn reissue(
     lead: &Lead,
     shown: &CertificateInfo,
-    said: &RenewRequest,
+    message: &RenewRequest,
 ) -> Result<IssuedCertificate, Status> {
-    let issued_ms = said.keeps_issue_time.then_some(shown.issued_ms);
+    let issued_ms = message.keeps_issue_time.then_some(shown.issued_ms);
     issue_dated(
         lead,
         shown.identity.role.clone(),
-        (&said.request, Renewable::Yes),
+        (&message.request, Renewable::Yes),
         issued_ms,
     )
 }

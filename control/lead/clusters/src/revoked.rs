@@ -167,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn what_concerns_a_cluster_is_looked_for_when_something_was_revoked_and_only_then() {
+    fn a_clusters_revocations_are_looked_for_when_something_was_revoked_and_only_then() {
         let (mut base, mut concerning) = (base(), RevocationFilter::default());
         let mut look = |base: &KnowledgeBase| {
             let found = concerning.look(base, &edge());

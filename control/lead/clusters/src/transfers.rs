@@ -34,7 +34,7 @@ fn opening(base: &KnowledgeBase, number: u64, attempt: u32) -> Option<Opening> {
         .bindings()
         .live(&slot)
         .filter(|(_, it)| base.clusters().is_ready(it))?;
-    let wish = match base.clusters().is_kubernetes(base.meta(), &binding.cluster) {
+    let operation = match base.clusters().is_kubernetes(base.meta(), &binding.cluster) {
         // Its agent forwards to a pod's own address, and NetworkPolicies may forbid that.
         true => CallOperation::Exec(ExecQuery {
             command: match attempt % 2 {
@@ -51,7 +51,7 @@ fn opening(base: &KnowledgeBase, number: u64, attempt: u32) -> Option<Opening> {
     Some(Opening {
         cluster: binding.cluster.to_string(),
         instance: slot.at(epoch),
-        wish,
+        operation,
     })
 }
 
@@ -83,7 +83,7 @@ impl Clusters {
                         let this = this.clone();
                         calls.spawn(async move {
                             let is_last = attempt + 1 >= MAX_ATTEMPTS
-                                && matches!(opening.wish, CallOperation::Exec(_));
+                                && matches!(opening.operation, CallOperation::Exec(_));
                             if let Some(cause) =
                                 this.follow(number, opening).await.filter(|_| is_last)
                             {

@@ -28,21 +28,21 @@ const LIMIT: Duration = Duration::from_secs(2);
 const NAME_ROUNDS: u64 = 5;
 
 /// Announces `own` if the membership has another address for this lead, and looks for silent peers at the hosts in
-/// `told`. This lead's entry in `told` is the host that it advertises; `own` follows it. `renumbered` returns this
+/// `known_hosts`. This lead's entry in `known_hosts` is the host that it advertises; `own` follows it. `renumbered` returns this
 /// machine's address in place of a former one that it has lost.
 pub async fn run(
     lead: Arc<Lead>,
     mut own: SocketAddr,
-    told: BTreeMap<String, String>,
+    known_hosts: BTreeMap<String, String>,
     renumbered: impl Fn(SocketAddr) -> Option<SocketAddr>,
 ) {
-    let told: BTreeMap<_, HostPort> = told
+    let known_hosts: BTreeMap<_, HostPort> = known_hosts
         .into_iter()
         .filter_map(|(name, host)| Some((name, host.parse().ok()?)))
         .collect();
     // A wildcard address cannot be announced.
     let is_address = |it: SocketAddr| !it.ip().is_unspecified() && it.port() != 0;
-    let advertised = told.get(&lead.name).filter(|host| {
+    let advertised = known_hosts.get(&lead.name).filter(|host| {
         host.socket_addr()
             .is_none_or(|it| it == own && is_address(it))
     });
@@ -74,7 +74,13 @@ pub async fn run(
         let learnt = join_all(asked.map(|(id, other)| learn(&lead, *id, other)));
         let looked = others.map(|(id, other)| {
             let name = lead.name_of(other);
-            let mut places = Vec::from_iter(told.get(&other.name).cloned().into_iter().chain(name));
+            let mut places = Vec::from_iter(
+                known_hosts
+                    .get(&other.name)
+                    .cloned()
+                    .into_iter()
+                    .chain(name),
+            );
             places.dedup();
             look(&lead, (*id, other), places, moved.map(|was| (was, own)))
         });

@@ -92,9 +92,9 @@ impl Lead {
     ) -> Result<Result<Answer, AskError>, PostError> {
         match ask {
             Ask::Propose(_) | Ask::Settle(_) if ask.can_batch() => {
-                Ok(self.forwarder.forward(leader, ask).await)
+                Ok(self.leader_client.forward(leader, ask).await)
             }
-            Ask::Planned { index } => Ok(self.forwarder.planned(leader, *index).await),
+            Ask::Planned { index } => Ok(self.leader_client.planned(leader, *index).await),
             _ => self.post_ask(leader, ask).await,
         }
     }
@@ -289,7 +289,7 @@ impl Lead {
     /// Proposes, wherever the leader is.
     pub async fn propose(&self, commands: Vec<Command>) -> Result<Done, AskError> {
         match self.ask(Ask::Propose(commands)).await? {
-            // The forwarder answers all members of a batch with `Settled`.
+            // `LeaderClient` answers all members of a batch with `Settled`.
             Answer::Done(done) | Answer::Settled(done, _) => Ok(done),
             _ => Err(ProposeError::Stopped.into()),
         }

@@ -128,8 +128,8 @@ mod tests {
     fn a_cluster_speaks_for_its_own_nodes_only() {
         let mut base = base();
         report(&mut base, &["n1"], 100);
-        let said = conditions(1, 10).joined(conditions(2, 99));
-        assert_eq!(own(&base, &edge(), said), conditions(1, 10));
+        let reported = conditions(1, 10).joined(conditions(2, 99));
+        assert_eq!(own(&base, &edge(), reported), conditions(1, 10));
         let stranger = "cloud".parse().unwrap();
         assert_eq!(
             own(&base, &stranger, conditions(1, 10)),
@@ -148,7 +148,7 @@ mod tests {
             silent_peers: Vec::new(),
             suspects: Vec::new(),
         };
-        let said = Conditions {
+        let reported = Conditions {
             candidates: vec![
                 candidates(1, KEY_LENGTH, 100),
                 candidates(1, KEY_LENGTH, 1),
@@ -162,6 +162,6 @@ mod tests {
             candidates: vec![candidates(1, KEY_LENGTH, MAX_CANDIDATES)],
             ..Conditions::default()
         };
-        assert_eq!(own(&base, &edge(), said), kept);
+        assert_eq!(own(&base, &edge(), reported), kept);
     }
 }

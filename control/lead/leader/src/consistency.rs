@@ -54,8 +54,8 @@ fn judge(own: u64, configs: &[BTreeSet<u64>], hashes: &BTreeMap<u64, String>) ->
 }
 
 /// The hashes at `index` of the leads that use the same state encoding.
-fn at(index: u64, shape: &str, said: &BTreeMap<u64, Checkpoints>) -> BTreeMap<u64, String> {
-    let comparable = said.iter().filter(|(_, it)| it.shape == shape);
+fn at(index: u64, shape: &str, reported: &BTreeMap<u64, Checkpoints>) -> BTreeMap<u64, String> {
+    let comparable = reported.iter().filter(|(_, it)| it.shape == shape);
     comparable
         .filter_map(|(id, it)| Some((*id, it.at(index)?.to_owned())))
         .collect()
@@ -89,9 +89,9 @@ pub(crate) async fn watch(lead: Arc<Lead>, condemned: Quarantine) {
 async fn compare(lead: &Lead, own: &Checkpoints, condemned: &Quarantine, is_last: bool) -> bool {
     let roll = Roster::of(&lead.group);
     let abouts = lead.abouts(&roll).await.into_iter();
-    let said = abouts.filter_map(|(id, about)| Some((id, about?.checkpoints?)));
-    let mut said: BTreeMap<_, _> = said.collect();
-    said.insert(lead.id, own.clone());
+    let reported = abouts.filter_map(|(id, about)| Some((id, about?.checkpoints?)));
+    let mut reported: BTreeMap<_, _> = reported.collect();
+    reported.insert(lead.id, own.clone());
     let name = |id: &u64| {
         roll.nodes
             .get(id)
@@ -99,7 +99,7 @@ async fn compare(lead: &Lead, own: &Checkpoints, condemned: &Quarantine, is_last
     };
     let mut is_open = false;
     for checkpoint in own.last.iter().rev() {
-        let hashes = at(checkpoint.index, &own.shape, &said);
+        let hashes = at(checkpoint.index, &own.shape, &reported);
         match judge(lead.id, &roll.configs, &hashes) {
             Verdict::Agrees => break,
             Verdict::Odd { majority, leads } => {
@@ -145,8 +145,9 @@ mod tests {
 
     use super::*;
 
-    fn hashes(said: &[(u64, &str)]) -> BTreeMap<u64, String> {
-        said.iter()
+    fn hashes(reported: &[(u64, &str)]) -> BTreeMap<u64, String> {
+        reported
+            .iter()
             .map(|(id, hash)| (*id, (*hash).to_owned()))
             .collect()
     }
@@ -161,7 +162,7 @@ mod tests {
     #[test]
     fn who_differs_from_a_majority_is_odd_and_without_one_nobody_is() {
         let three = [BTreeSet::from([1, 2, 3])];
-        for (said, want) in [
+        for (reported, want) in [
             (&[(1, "x")][..], Verdict::Open),
             (&[(1, "x"), (2, "x")], Verdict::Agrees),
             (&[(1, "y"), (2, "x"), (3, "x")], odd(&[2, 3])),
@@ -174,7 +175,7 @@ mod tests {
             (&[(1, "x"), (2, "y"), (4, "x")], Verdict::Split),
             (&[], Verdict::Open),
         ] {
-            assert_eq!(judge(1, &three, &hashes(said)), want, "{said:?}");
+            assert_eq!(judge(1, &three, &hashes(reported)), want, "{reported:?}");
         }
         let learner = hashes(&[(4, "y"), (1, "x"), (2, "x")]);
         assert_eq!(judge(4, &three, &learner), odd(&[1, 2]));
@@ -218,14 +219,18 @@ mod tests {
 
     #[test]
     fn who_encodes_its_state_in_another_way_is_not_compared() {
-        let said = |shape: &str| Checkpoints {
+        let checkpoints = |shape: &str| Checkpoints {
             shape: shape.to_owned(),
             last: vec![control_raft::Checkpoint {
                 index: 7,
                 hash: "x".to_owned(),
             }],
         };
-        let all = BTreeMap::from([(1, said("now")), (2, said("before")), (3, said("now"))]);
+        let all = BTreeMap::from([
+            (1, checkpoints("now")),
+            (2, checkpoints("before")),
+            (3, checkpoints("now")),
+        ]);
         assert_eq!(at(7, "now", &all), hashes(&[(1, "x"), (3, "x")]));
         assert_eq!(at(8, "now", &all), BTreeMap::new());
     }

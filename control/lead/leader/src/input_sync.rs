@@ -16,7 +16,7 @@ use crate::{
     lead::Lead,
 };
 
-pub(crate) const TELL: &str = "/raft/v1/grounds";
+pub(crate) const PUSH_ROUTE: &str = "/raft/v1/grounds";
 pub(crate) const FIND: &str = "/raft/v1/grounds/find";
 
 /// Timeout of a request to a peer.
@@ -37,28 +37,28 @@ pub(crate) async fn run(lead: Arc<Lead>, mut queue: Queue) {
         silent.retain(|_, since| since.elapsed() < SILENCE);
         let others = lead.members_by_id().into_iter();
         let others = others.filter(|(id, _)| *id != lead.id && !silent.contains_key(id));
-        let told = others.map(|(id, member)| {
+        let pushes = others.map(|(id, member)| {
             let (lead, entry, known) = (&lead, &entry, &known);
-            async move { (!tell(lead, &member, entry, known).await).then_some(id) }
+            async move { (!push(lead, &member, entry, known).await).then_some(id) }
         });
         let now = Instant::now();
-        let failed = join_all(told).await.into_iter().flatten();
+        let failed = join_all(pushes).await.into_iter().flatten();
         silent.extend(failed.map(|id| (id, now)));
     }
 }
 
 /// Sends a delta, or the full grounds if the peer lacks its base. Returns whether the peer answered.
-async fn tell(lead: &Lead, member: &Member, entry: &Entry, known: &HashedGrounds) -> bool {
-    let tell = async |entry: &Entry| {
+async fn push(lead: &Lead, member: &Member, entry: &Entry, known: &HashedGrounds) -> bool {
+    let push = async |entry: &Entry| {
         lead.network
-            .post::<_, bool>(member, TELL, entry, LIMIT)
+            .post::<_, bool>(member, PUSH_ROUTE, entry, LIMIT)
             .await
     };
-    let told = match tell(entry).await {
-        Ok(false) => tell(&Entry::whole(known)).await,
-        told => told,
+    let answer = match push(entry).await {
+        Ok(false) => push(&Entry::whole(known)).await,
+        answer => answer,
     };
-    told.is_ok()
+    answer.is_ok()
 }
 
 impl Lead {

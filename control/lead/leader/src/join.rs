@@ -29,7 +29,7 @@ impl Join {
 
     /// Waits until the group knows a member of this name; its id.
     pub(crate) async fn seat(&self, name: &str, network: &Network) -> Result<u64, StartError> {
-        let mut said = false;
+        let mut has_logged = false;
         loop {
             for (lead, address) in &self.leads {
                 let lead = Member::new(lead, *address);
@@ -41,9 +41,9 @@ impl Join {
                 );
                 match answer.await {
                     Ok(Ok(Some((id, member)))) => return self.take(id, &member),
-                    Ok(Ok(None)) if said => {}
+                    Ok(Ok(None)) if has_logged => {}
                     Ok(Ok(None)) => {
-                        said = true;
+                        has_logged = true;
                         let address = self.advertised;
                         tracing::info!(
                             name,

@@ -15,7 +15,7 @@ use weft_lead_authority::issuer::Issuer;
 
 use crate::{
     clocks::Clocks, conditions::MeshConditions, counters::Counters, decision_inputs::GroundsStore,
-    forwarder::Forwarder, leases::Leases, rendezvous::Rendezvous, request::AskError,
+    leader_client::LeaderClient, leases::Leases, rendezvous::Rendezvous, request::AskError,
     usage_state::UsageState,
 };
 
@@ -49,7 +49,7 @@ pub struct Lead {
     pub replica: Arc<Replica>,
     pub(crate) proposer: Proposer,
     pub(crate) network: Network,
-    pub(crate) forwarder: Forwarder,
+    pub(crate) leader_client: LeaderClient,
     pub(crate) pace: Pace,
     /// The later of wall-clock time and log time.
     pub clock: Clock,

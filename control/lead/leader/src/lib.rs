@@ -15,11 +15,11 @@ mod disk;
 mod drain;
 #[cfg(test)]
 mod fixture;
-mod forwarder;
 pub mod founders;
 mod input_sync;
 pub mod join;
 mod lead;
+mod leader_client;
 pub mod leases;
 pub mod lifecycle;
 pub mod members;

@@ -22,11 +22,10 @@ use crate::{
     consistency, contact, control,
     counters::{CountedLog, Counters, TimedStorage},
     decision_inputs::GroundsStore,
-    disk, drain,
-    forwarder::Forwarder,
-    input_sync,
+    disk, drain, input_sync,
     join::Join,
     lead::PlanProgress,
+    leader_client::LeaderClient,
     leases::Leases,
     members, probe, reachability, rendezvous_sync, timekeeper, usage,
     usage_state::UsageState,
@@ -96,7 +95,7 @@ pub async fn start(
         counters: counters.clone(),
     };
     let (proposer, proposing) = Proposer::new(Arc::new(counted), stamp);
-    let (forwarder, carrying) = Forwarder::new(network.clone(), group.clone());
+    let (leader_client, carrying) = LeaderClient::new(network.clone(), group.clone());
     let (draining, drained) = mpsc::channel(QUEUE);
     let (keeper, unkept) = GroundsStore::new(storage.clone());
     let introduced = settings.peers.iter().chain(&settings.join.leads);
@@ -112,7 +111,7 @@ pub async fn start(
         replica,
         proposer,
         network,
-        forwarder,
+        leader_client,
         pace: pace.clone(),
         clock,
         clocks,

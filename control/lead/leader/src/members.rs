@@ -36,7 +36,7 @@ impl Lead {
             applied: self.replica.applied(),
             room: self.rooms.borrow().own,
             checkpoints: Some(self.checks.known()),
-            pace: Some(self.pace.told()),
+            pace: Some(self.pace.report()),
             pod: self.pod.borrow().clone(),
             advertised: self.network.hosts.get(&self.name),
             authorities: self

@@ -41,7 +41,7 @@ pub fn routes(lead: Arc<Lead>) -> Router {
         .route(members::ABOUT, post(about))
         .route(PULSE, post(pulse))
         .route(addresses::HERE, post(here))
-        .route(input_sync::TELL, post(hear_grounds))
+        .route(input_sync::PUSH_ROUTE, post(hear_grounds))
         .route(input_sync::FIND, post(find_grounds))
         .route(rendezvous_sync::POLL, post(poll_rendezvous))
         .route(rendezvous_sync::ANNOUNCE, post(announce))

@@ -96,11 +96,14 @@ impl Routers {
         role: Role,
         request: Request<Bytes>,
     ) -> Result<(StatusCode, Bytes), DialError> {
-        let door = self.0.read().unwrap().get(to).cloned();
+        let router = self.0.read().unwrap().get(to).cloned();
         let mut request = request.map(Body::from);
         let mesh = "demo".to_owned();
         request.extensions_mut().insert(Identity { mesh, role });
-        let answer = door.ok_or("it does not run yet")?.oneshot(request).await?;
+        let answer = router
+            .ok_or("it does not run yet")?
+            .oneshot(request)
+            .await?;
         let status = answer.status();
         let body = axum::body::to_bytes(answer.into_body(), 1 << 20).await?;
         Ok((status, body))
@@ -355,7 +358,7 @@ async fn a_drain_answers_with_who_leads_also_where_the_heir_did_not_win() {
         }
     };
     let group = Group::start(Arc::new(rule)).await;
-    let said = loop {
+    let named = loop {
         let answer = group.done("a", Method::POST, "/v1/leads/a/drain").await;
         if heir.lock().unwrap().is_some() {
             break answer["leader"].clone();
@@ -364,7 +367,7 @@ async fn a_drain_answers_with_who_leads_also_where_the_heir_did_not_win() {
         group.done("a", Method::POST, "/v1/leads/drain").await;
     };
     let heir = heir.lock().unwrap().clone().unwrap();
-    assert_ne!(said, heir.as_str(), "nobody was asked to vote for it");
+    assert_ne!(named, heir.as_str(), "nobody was asked to vote for it");
     group.end().await;
 }
 
@@ -468,13 +471,13 @@ async fn a_leader_that_is_drained_twice_at_a_time_gives_way_once() {
 
 /// Asks the leader to give way while it does; how often another was told to stand, where both are answered alike.
 async fn two_drains() -> Option<usize> {
-    let told = Arc::new(watch::Sender::new(0));
+    let stand_requests = Arc::new(watch::Sender::new(0));
     // The second is asked for while the first waits for its heir.
     let rule = {
-        let told = told.clone();
+        let stand_requests = stand_requests.clone();
         move |message: &Message<'_>| match message.path {
             STAND => {
-                told.send_modify(|told| *told += 1);
+                stand_requests.send_modify(|stand_requests| *stand_requests += 1);
                 Fate::IsSlow
             }
             _ => Fate::Arrives,
@@ -487,8 +490,11 @@ async fn two_drains() -> Option<usize> {
     let leader = leader.unwrap()["name"].as_str().unwrap();
     let drain = || group.ask(leader, Method::POST, "/v1/leads/drain");
     let second = async {
-        let mut told = told.subscribe();
-        told.wait_for(|told| *told > 0).await.unwrap();
+        let mut stand_requests = stand_requests.subscribe();
+        stand_requests
+            .wait_for(|stand_requests| *stand_requests > 0)
+            .await
+            .unwrap();
         drain().await
     };
     let ((status, first), second) = tokio::select! {
@@ -498,7 +504,7 @@ async fn two_drains() -> Option<usize> {
     group.end().await;
     println!("{first} {second:?}");
     let is_done = status == StatusCode::OK && second == (status, first);
-    is_done.then_some(*told.borrow())
+    is_done.then_some(*stand_requests.borrow())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -667,7 +673,7 @@ async fn remove_unheard() -> StatusCode {
     let path = format!("/v1/leads/{removed}");
     let (status, _) = group.ask(asked, Method::DELETE, &path).await;
     if status == StatusCode::OK {
-        // Once this lead has heard of it, a second wish names a stranger.
+        // Once this lead has heard of it, a second request names a stranger.
         let again = async || group.ask(asked, Method::DELETE, &path).await.0;
         let is_stranger = async || again().await == StatusCode::NOT_FOUND;
         wait_until("it to be a stranger", LIMIT, is_stranger).await;

@@ -239,8 +239,8 @@ impl TestAgent {
     }
 
     pub(crate) async fn say(&self, message: FromAgent) -> Result<(), String> {
-        let said = self.outbound.send(message).await;
-        said.map_err(|_| "the stream ended".to_owned())
+        let sent = self.outbound.send(message).await;
+        sent.map_err(|_| "the stream ended".to_owned())
     }
 
     /// Hears messages until `enough`; fails where the stream ends, and panics after the limit.
@@ -463,7 +463,7 @@ async fn standing(agent: &mut TestAgent) -> Result<(u32, Conditions), String> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_one_cluster_says_of_itself_reaches_another_on_another_lead_and_no_log() {
+async fn one_clusters_conditions_reach_another_on_another_lead_and_no_log() {
     undisturbed(async || {
         let mesh = TestMesh::start(&["a", "b", "c"]).await;
         let leader = mesh.leader().await;
@@ -490,11 +490,11 @@ async fn what_one_cluster_says_of_itself_reaches_another_on_another_lead_and_no_
             }],
             ..Conditions::default()
         };
-        let said = of_edge.clone().joined(lies);
+        let claimed = of_edge.clone().joined(lies);
         while fog.conditions.nodes != of_edge.nodes {
             assert!(fog.conditions.nodes.len() <= 1, "{:?}", fog.conditions);
             fog.conditions = Conditions::default();
-            edge.say(FromAgent::Conditions(said.clone())).await?;
+            edge.say(FromAgent::Conditions(claimed.clone())).await?;
             fog.say(FromAgent::Conditions(of_fog.clone())).await?;
             let mut heard = false;
             let once = |_: &TestAgent| std::mem::replace(&mut heard, true);
@@ -578,7 +578,7 @@ async fn a_report_has_bounds() {
         gone: (0..=1_000).map(id).collect(),
         ..Changes::default()
     };
-    for (said, code, why) in [
+    for (message, code, why) in [
         (
             report_of(&nodes, Vec::new()),
             Code::InvalidArgument,
@@ -593,7 +593,7 @@ async fn a_report_has_bounds() {
     ] {
         let (mut agent, _) = TestAgent::open(&mesh, "a", "edge", None).await;
         agent.say(report(Vec::new())).await.unwrap();
-        agent.say(said).await.unwrap();
+        agent.say(message).await.unwrap();
         let ended = end_of(&mut agent).await;
         assert_eq!(ended.code(), code, "{ended:?}");
         assert!(ended.message().contains(why), "{ended:?}");

@@ -188,14 +188,14 @@ async fn empty_leads_send_nothing_to_a_cluster_that_has_seen_more_until_a_user_g
         let (mut agent, _) = TestAgent::open(&mesh, "a", "edge", None).await;
         agent.stay_alive();
         let ahead = |instances| {
-            let mut said = report(instances);
-            if let FromAgent::Report(report) = &mut said {
+            let mut message = report(instances);
+            if let FromAgent::Report(report) = &mut message {
                 report
                     .nodes
                     .values_mut()
                     .for_each(|it| it.applied = (0, 1_000));
             }
-            said
+            message
         };
         let states = async || {
             let nodes: Vec<Node> = mesh.list("a", "/v1/nodes").await;

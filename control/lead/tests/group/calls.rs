@@ -53,18 +53,18 @@ pub(crate) async fn answer(
     agent.hear("a call", |it| !it.calls.is_empty()).await?;
     let call = agent.calls.remove(0);
     assert_eq!(call.instance, agent.to_run()[0]);
-    let (to, said) = mpsc::channel(16);
+    let (to, outbound) = mpsc::channel(16);
     to.send(Frame::Answer(call.number)).await.unwrap();
     for frame in frames {
         to.send(frame).await.unwrap();
     }
     let mut client = CallDoorClient::new(mesh.channel("agent", lead));
-    let heard = client.answer(ReceiverStream::new(said)).await;
+    let heard = client.answer(ReceiverStream::new(outbound)).await;
     let mut heard = heard.map_err(|status| status.to_string())?.into_inner();
     // Until the lead has heard it all.
     while let Ok(Some(_)) = heard.message().await {}
     drop(to);
-    Ok(call.wish)
+    Ok(call.operation)
 }
 
 fn output(text: &'static str) -> Frame {
@@ -86,10 +86,10 @@ async fn any_lead_shows_the_output_of_an_instance_whose_agent_is_at_one_of_them(
                 Frame::Ended(0),
             ];
             let answered = answer(&mesh, "b", &mut agent, frames);
-            let ((status, text), wish) = tokio::join!(asked, answered);
+            let ((status, text), operation) = tokio::join!(asked, answered);
             assert_eq!((status, &*text), (StatusCode::OK, "one\ntwo\n"), "{lead}");
-            let CallOperation::Logs(LogsQuery { tail: Some(2), .. }) = wish? else {
-                panic!("another wish");
+            let CallOperation::Logs(LogsQuery { tail: Some(2), .. }) = operation? else {
+                panic!("another operation");
             };
         }
         let refused = Frame::Refused(Box::new(Problem {
@@ -131,10 +131,10 @@ async fn a_command_runs_inside_for_who_may_deploy_and_it_is_noted() {
         let asked = mesh.ask("a", "POST", EXEC, &body);
         let frames = vec![Frame::Taken, output("hosts"), Frame::Ended(7)];
         let answered = answer(&mesh, "b", &mut agent, frames);
-        let ((status, text), wish) = tokio::join!(asked, answered);
+        let ((status, text), operation) = tokio::join!(asked, answered);
         assert_eq!(status, StatusCode::OK, "{text}");
-        let CallOperation::Exec(ExecQuery { command, .. }) = wish? else {
-            panic!("another wish");
+        let CallOperation::Exec(ExecQuery { command, .. }) = operation? else {
+            panic!("another operation");
         };
         assert_eq!(command, query.command);
         let mut frames = Frames::default();

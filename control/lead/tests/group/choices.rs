@@ -80,12 +80,12 @@ async fn a_cluster_refuses_another_is_chosen_and_every_lead_says_why_and_by_what
         }
         let mut leaders = 0.0;
         for lead in [&leader, &x, &y] {
-            let told = mesh.scrape(lead).await;
-            let told = |series: &str| told.get(&series.replace("LEAD", lead)).copied();
-            let bound = told("weft_lead_instances{lead=\"LEAD\",state=\"ready\"}");
+            let metric = mesh.scrape(lead).await;
+            let metric = |series: &str| metric.get(&series.replace("LEAD", lead)).copied();
+            let bound = metric("weft_lead_instances{lead=\"LEAD\",state=\"ready\"}");
             assert_eq!(bound, Some(1.0), "{lead}");
-            leaders += told("weft_lead_is_leader{lead=\"LEAD\"}").unwrap();
-            let left = told("weft_lead_certificate_left_seconds{lead=\"LEAD\"}");
+            leaders += metric("weft_lead_is_leader{lead=\"LEAD\"}").unwrap();
+            let left = metric("weft_lead_certificate_left_seconds{lead=\"LEAD\"}");
             assert!(left > Some(3_600.0), "{left:?}");
         }
         assert_eq!(leaders, 1.0);

@@ -21,15 +21,15 @@ use crate::{
 
 /// A report with a node key and address unique to the cluster.
 pub(crate) fn say(cluster: &str, instances: Vec<InstanceReport>) -> FromAgent {
-    let mut said = report(instances);
-    if let (FromAgent::Report(report), "fog") = (&mut said, cluster) {
+    let mut message = report(instances);
+    if let (FromAgent::Report(report), "fog") = (&mut message, cluster) {
         for node in report.nodes.values_mut() {
             node.public_key = "Zm9n".to_owned();
             node.tunnel = Some("192.0.2.2:51900".parse().unwrap());
             node.underlay = vec!["192.0.2.2".parse().unwrap()];
         }
     }
-    said
+    message
 }
 
 /// An agent that is connected and has reported its node.

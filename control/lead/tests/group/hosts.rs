@@ -26,8 +26,8 @@ use crate::{
 
 /// A report of joined arm64 hosts.
 pub(crate) fn workers(nodes: &[&str], instances: Vec<InstanceReport>) -> FromAgent {
-    let mut said = report_of(nodes, instances);
-    if let FromAgent::Report(report) = &mut said {
+    let mut message = report_of(nodes, instances);
+    if let FromAgent::Report(report) = &mut message {
         for (name, node) in report.nodes.iter_mut() {
             if name != "n1" {
                 node.public_key = format!("key of {name}");
@@ -40,7 +40,7 @@ pub(crate) fn workers(nodes: &[&str], instances: Vec<InstanceReport>) -> FromAge
             };
         }
     }
-    said
+    message
 }
 
 async fn start() -> TestMesh {

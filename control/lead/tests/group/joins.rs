@@ -59,12 +59,12 @@ fn secret(digit: char) -> String {
 }
 
 async fn invite(mesh: &TestMesh, lead: &str, cluster: &str, digit: char) -> (StatusCode, String) {
-    let wish = InvitationRequest {
+    let request = InvitationRequest {
         hash: fingerprint(secret(digit).as_bytes()),
         minutes: 15,
         sealed: None,
     };
-    let body = serde_json::to_string(&wish).unwrap();
+    let body = serde_json::to_string(&request).unwrap();
     let path = format!("/v1/clusters/{cluster}/invitation");
     mesh.ask(lead, "POST", &path, &body).await
 }
@@ -79,7 +79,7 @@ fn tls(pins: Vec<String>) -> Arc<ClientConfig> {
     client_by_fingerprints(pins.into_iter().collect(), &[ALPN], is_lead).unwrap()
 }
 
-fn door(mesh: &TestMesh, lead: &str) -> Channel {
+fn join_channel(mesh: &TestMesh, lead: &str) -> Channel {
     dial_by(tls(pins(mesh)), mesh.address(lead))
 }
 
@@ -97,7 +97,7 @@ async fn join(
     };
     let mut answer = None;
     wait_until("an answer", LIMIT, async || {
-        let joined = JoinDoorClient::new(door(mesh, lead))
+        let joined = JoinDoorClient::new(join_channel(mesh, lead))
             .join(ask.clone())
             .await;
         let passes = matches!(&joined, Err(status) if status.code() == Code::Unavailable);
@@ -149,9 +149,9 @@ async fn a_cluster_joins_by_a_token_at_any_lead_that_signs_and_another_does_not(
         assert_eq!(again, won, "{lead}");
     }
     let (_, log): (_, List<AuditEntry>) = mesh.get("a", "/v1/audit").await;
-    let said: Vec<_> = log.items.iter().map(|it| (&*it.by, &*it.what)).collect();
+    let entries: Vec<_> = log.items.iter().map(|it| (&*it.by, &*it.what)).collect();
     assert_eq!(
-        said,
+        entries,
         [
             ("cluster:dune", "issue a certificate to cluster dune"),
             ("user", "invite cluster dune to join"),
@@ -167,12 +167,12 @@ async fn hosts_that_race_for_a_reusable_string_never_exceed_its_uses_or_share_a_
         "/v1/join-strings/shops",
         fingerprint(secret('1').as_bytes()),
     );
-    let wish = |minutes: u64| {
+    let body = |minutes: u64| {
         format!(r#"{{"hash":"{hash}","minutes":{minutes},"uses":3,"stated":{{"region":"AT"}}}}"#)
     };
-    let (status, text) = mesh.ask("c", "POST", path, &wish(u64::MAX)).await;
+    let (status, text) = mesh.ask("c", "POST", path, &body(u64::MAX)).await;
     assert!(status == 400 && text.contains("365 days"), "{text}");
-    mesh.ask_ok("c", "POST", path, &wish(60)).await;
+    mesh.ask_ok("c", "POST", path, &body(60)).await;
     let host = async |lead, cluster| {
         let (key, request) = new_key();
         let joined = join(&mesh, lead, (cluster, '1'), &request).await;
@@ -249,8 +249,8 @@ async fn who_joined_is_that_cluster_s_agent_and_is_renewed_until_it_is_revoked()
 
     let renew = async |who: &str| -> Result<Certificate, tonic::Status> {
         let (_, request) = new_key();
-        let mut door = RenewDoorClient::new(mesh.channel(who, "a"));
-        let answer = door
+        let mut client = RenewDoorClient::new(mesh.channel(who, "a"));
+        let answer = client
             .renew(RenewRequest {
                 request,
                 keeps_issue_time: false,
@@ -283,13 +283,13 @@ async fn an_agent_gets_certificates_for_the_nodes_of_its_own_cluster() {
     let sign = async |who: &str, node: &str| {
         let (key, request) = new_key();
         let node = node.to_owned();
-        let mut door = RenewDoorClient::new(mesh.channel(who, "a"));
+        let mut client = RenewDoorClient::new(mesh.channel(who, "a"));
         let request = NodeRequest {
             node,
             request,
             is_renewable: false,
         };
-        let answer = door.sign_node(request).await;
+        let answer = client.sign_node(request).await;
         answer.map(|answer| (key, answer.into_inner().chain))
     };
     let name = "ip-10-0-1-2.eu.compute.internal";
@@ -475,7 +475,9 @@ async fn who_has_no_certificate_gets_no_further_than_joining() {
         ("POST", "/weft.agent.v1.LeadDoor/Follow"),
         ("POST", "/weft.agent.v1.RenewDoor/Renew"),
     ] {
-        let status = request_by(door(&mesh, "a"), method, path).await.unwrap();
+        let status = request_by(join_channel(&mesh, "a"), method, path)
+            .await
+            .unwrap();
         assert_eq!(status, 404, "{method} {path}");
     }
     // A client that offers both protocols needs a certificate; one that does not trust the lead gets nowhere.
@@ -499,7 +501,7 @@ async fn who_has_no_certificate_gets_no_further_than_joining() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_would_join_finds_few_places_and_the_other_doors_have_theirs() {
+async fn joiners_get_few_connections_and_the_other_listeners_keep_theirs() {
     let mesh = start(&["a"], &["a"]).await;
     let connect = async || {
         let tcp = TcpStream::connect(mesh.address("a")).await.unwrap();
@@ -516,7 +518,7 @@ async fn who_would_join_finds_few_places_and_the_other_doors_have_theirs() {
     mesh.ask_ok("a", "GET", "/v1/status", "").await;
     drop(held);
     wait_until("a place", LIMIT, async || {
-        let channel = door(&mesh, "a");
+        let channel = join_channel(&mesh, "a");
         request_by(channel, "GET", "/v1/status").await.ok() == Some(404)
     })
     .await;
@@ -637,8 +639,8 @@ async fn wait_for_renewal(mesh: &TestMesh, who: &str) -> (String, Certificate) {
     let _agent = TestAgent::open(mesh, "a", "dune", None).await;
     wait_until("a certificate of the new authority", LIMIT, async || {
         let (key, request) = new_key();
-        let mut door = RenewDoorClient::new(mesh.channel(who, "a"));
-        match door
+        let mut client = RenewDoorClient::new(mesh.channel(who, "a"));
+        match client
             .renew(RenewRequest {
                 request,
                 keeps_issue_time: false,

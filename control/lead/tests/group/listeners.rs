@@ -229,11 +229,11 @@ async fn who_shows_no_good_certificate_does_not_get_past_tls() {
 async fn who_gets_past_tls_and_says_nothing_is_let_go() {
     let mesh = TestMesh::elected(&["a"]).await;
     let user = mesh.path().join("user");
-    let doors = [
+    let listeners = [
         (mesh.address("a"), Some(&*user)),
         (mesh.token_address("a"), None),
     ];
-    for (at, dir) in doors {
+    for (at, dir) in listeners {
         let mut silent = connect(at, tls(&mesh, dir)).await.unwrap();
         let read = timeout(LIMIT, silent.read(&mut [0; 1])).await;
         let read = read.expect("the lead ends the connection");
@@ -243,7 +243,8 @@ async fn who_gets_past_tls_and_says_nothing_is_let_go() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_answers_pings_and_shows_no_token_does_not_keep_a_place_at_the_door_for_tokens() {
+async fn a_client_that_answers_pings_and_shows_no_token_keeps_no_connection_to_the_token_listener()
+{
     let mesh = TestMesh::elected(&["a"]).await;
     let stream = connect(mesh.token_address("a"), tls(&mesh, None)).await;
     let stream = TokioIo::new(stream.unwrap());
@@ -264,20 +265,20 @@ async fn who_answers_pings_and_shows_no_token_does_not_keep_a_place_at_the_door_
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_is_no_message_or_too_large_ends_and_the_lead_goes_on() {
+async fn a_malformed_or_oversized_message_ends_its_connection_and_the_lead_goes_on() {
     let mesh = TestMesh::elected(&["a"]).await;
-    let doors = [
+    let listeners = [
         (mesh.address("a"), Some("user")),
         (mesh.address("a"), Some("agent")),
         (mesh.address("a"), Some("lead-a")),
         (mesh.token_address("a"), None),
     ];
-    for (at, who) in doors {
+    for (at, who) in listeners {
         let dir = who.map(|who| mesh.path().join(who));
-        for said in ["\0\u{7f}x", "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\nxyz"] {
+        for garbage in ["\0\u{7f}x", "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\nxyz"] {
             let mut stream = connect(at, tls(&mesh, dir.as_deref())).await.unwrap();
             // It may be let go before it has said all.
-            let _ = stream.write_all(said.repeat(1_000).as_bytes()).await;
+            let _ = stream.write_all(garbage.repeat(1_000).as_bytes()).await;
             let mut answer = Vec::new();
             let read = timeout(LIMIT, stream.read_to_end(&mut answer)).await;
             read.expect("the lead ends the connection").ok();
@@ -330,7 +331,7 @@ async fn an_address_that_shows_no_certificate_leaves_room_for_the_others() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_area_of_the_door_opens_for_its_role_only() {
+async fn each_area_of_the_listener_admits_only_its_role() {
     let mesh = TestMesh::elected(&["a"]).await;
     let holders = [
         ("user", "weft://demo/user/uma"),

@@ -238,7 +238,7 @@ async fn drain(names: &[&str]) -> Result<(), String> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_wish_about_the_leads_that_cannot_be_met_says_why() {
+async fn a_request_about_the_leads_that_cannot_be_met_says_why() {
     let mesh = TestMesh::elected(&["a"]).await;
     let address = leads(&mesh, "a").await.remove(0).address;
     let body = |name: &str, address: &str, rest: &str| {

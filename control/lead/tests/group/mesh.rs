@@ -96,13 +96,13 @@ impl TestMesh {
     pub(crate) async fn start_some(names: &[&str], running: &[&str]) -> Self {
         Log::start();
         let dir = tempfile::tempdir().unwrap();
-        let wish = MeshOptions {
+        let mesh_options = MeshOptions {
             name: "demo".to_owned(),
             prefix4: Some(authority::DEFAULT_PREFIX4),
             prefix6: None,
         };
         let ca = dir.path().join("ca");
-        authority::init(&ca, &wish).unwrap();
+        authority::init(&ca, &mesh_options).unwrap();
         let issue = |role: Role, out: &str| {
             authority::issue(&ca, role, &dir.path().join(out)).unwrap();
         };
@@ -271,7 +271,7 @@ impl TestMesh {
             TcpListener::from_std(listener).unwrap()
         };
         let listeners = Listeners {
-            door: listener,
+            api: listener,
             tokens: Some(listen(&mut self.tokens)),
             metrics: Some(listen(&mut self.metrics)),
             health: Some(listen(&mut self.health)),

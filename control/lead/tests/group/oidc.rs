@@ -81,9 +81,9 @@ async fn an_identity_token_opens_the_api_as_far_as_the_rules_say() {
         assert!(text.contains(part), "{what:?}: {text}");
     }
     let (_, log): (_, List<AuditEntry>) = mesh.get("a", "/v1/audit").await;
-    let said: Vec<_> = log.items.iter().map(|it| (&*it.by, &*it.what)).collect();
+    let entries: Vec<_> = log.items.iter().map(|it| (&*it.by, &*it.what)).collect();
     assert_eq!(
-        said,
+        entries,
         [
             ("oidc:ann", "apply shop/one"),
             ("user", "grant hosts to namespace shop")

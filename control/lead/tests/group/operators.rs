@@ -47,14 +47,14 @@ const ADMITTED: [&str; 18] = [
 
 /// Reports the hosts `n1` and `n2` of a cluster, with all that it was told to run on `n1`.
 async fn report(agent: &TestAgent, cluster: &str) -> Result<(), String> {
-    let mut said = workers(&["n1", "n2"], agent.to_run().iter().map(running).collect());
-    if let FromAgent::Report(report) = &mut said {
+    let mut message = workers(&["n1", "n2"], agent.to_run().iter().map(running).collect());
+    if let FromAgent::Report(report) = &mut message {
         for (name, node) in &mut report.nodes {
             node.public_key = format!("key of {cluster}/{name}");
             node.rtt_us.extend((1..=4).map(|peer| (peer, 31_000)));
         }
     }
-    agent.say(said).await
+    agent.say(message).await
 }
 
 async fn join(mesh: &TestMesh, cluster: &str) -> Result<TestAgent, String> {

@@ -178,9 +178,9 @@ async fn a_follower_shows_refused_calls_traffic_between_clusters_and_cost_over_t
         });
         let [follower, _] = mesh.others(&mesh.leader().await);
         let read = async |path| -> Value { mesh.get(&follower, path).await.1 };
-        let (mut said, mut views) = (Ok(()), <[Value; 3]>::default());
+        let (mut sent, mut views) = (Ok(()), <[Value; 3]>::default());
         wait_until("the measurements", LIMIT, async || {
-            said = edge.say(FromAgent::Usage(serde_json::from_value(usage.clone()).unwrap())).await;
+            sent = edge.say(FromAgent::Usage(serde_json::from_value(usage.clone()).unwrap())).await;
             sleep(USAGE_INTERVAL).await;
             views = [
                 read("/v1/overview").await["paths"][0].clone(),
@@ -190,9 +190,9 @@ async fn a_follower_shows_refused_calls_traffic_between_clusters_and_cost_over_t
             let [path, refusal, report] = &views;
             // The leader may book between the sums and the series.
             let is_booked = report["actual"]["cost_ueur"].as_u64() > Some(0) && report["series"][0]["actual"] == report["actual"];
-            said.is_err() || path["bytes_s"] == 9_000 && refusal["milli_packets_s"] == 400 && is_booked
+            sent.is_err() || path["bytes_s"] == 9_000 && refusal["milli_packets_s"] == 400 && is_booked
         }).await;
-        said?;
+        sent?;
         let [path, refusal, report] = views;
         assert_eq!((&path["clusters"], &path["rtt_us"]), (&json!(["edge", "fog"]), &json!(31_000)));
         assert_eq!(refusal["reason"]["code"], "not_linked");

@@ -35,11 +35,11 @@ async fn report(agent: &TestAgent, path: Option<PathCause>) -> Result<(), String
         ..it
     };
     let instances = agent.to_run();
-    let mut said = say(
+    let mut message = say(
         "edge",
         instances.iter().map(running).map(on_its_node).collect(),
     );
-    if let FromAgent::Report(report) = &mut said {
+    if let FromAgent::Report(report) = &mut message {
         let mut second = report.nodes["n1"].clone();
         "Zm9n".clone_into(&mut second.public_key);
         (second.version, second.tunnel_mtu) = ("0.2.0".to_owned(), 1_420);
@@ -48,7 +48,7 @@ async fn report(agent: &TestAgent, path: Option<PathCause>) -> Result<(), String
             .extend(path.map(|it| (1, PeerPath::broken(it))));
         report.nodes.insert("n2".to_owned(), second);
     }
-    agent.say(said).await
+    agent.say(message).await
 }
 
 /// The rollout, once a link's reason or note has these words.

@@ -234,16 +234,16 @@ async fn a_follower_shows_the_leader_s_measurements_and_says_when_they_are_missi
         };
         let leader = mesh.leader().await;
         let [follower, other] = mesh.others(&leader);
-        let mut said = Ok(());
+        let mut sent = Ok(());
         wait_until("the link's traffic", LIMIT, async || {
-            said = edge.say(FromAgent::Usage(usage.clone())).await;
+            sent = edge.say(FromAgent::Usage(usage.clone())).await;
             sleep(USAGE_INTERVAL).await;
             let (_, links): (_, List<Link>) = mesh.get(&follower, "/v1/links").await;
             let measured = links.items[0].measured.as_ref();
-            said.is_err() || measured.is_some_and(|it| it.milli_calls_s > 0)
+            sent.is_err() || measured.is_some_and(|it| it.milli_calls_s > 0)
         })
         .await;
-        said?;
+        sent?;
         let (_, loads): (_, List<ServiceLoad>) = mesh.get(&follower, "/v1/loads").await;
         assert_eq!(loads.items[0].autoscaler.as_ref().map(|it| it.max), Some(2));
         assert!(loads.items[1].milli_calls_s > Some(0), "{loads:?}");

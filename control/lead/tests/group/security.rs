@@ -31,7 +31,7 @@ pub(crate) async fn revoke(mesh: &TestMesh, lead: &str, body: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_revoked_certificate_opens_no_lead_s_door_any_more_and_a_new_one_does() {
+async fn no_lead_admits_a_revoked_certificate_and_a_new_one_is_admitted() {
     let mesh = start(&["a", "b"]).await;
     let asks = async |who: &str, lead: &str| {
         let channel = mesh.channel(who, lead);
@@ -171,7 +171,7 @@ async fn a_revoked_agent_s_stream_ends_and_agents_learn_of_their_nodes() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_token_opens_the_api_s_own_door_as_far_as_its_access_goes() {
+async fn a_token_opens_the_api_s_own_listener_as_far_as_its_access_goes() {
     let mesh = start(&["a"]).await;
     let secret = "5".repeat(64);
     let hash = fingerprint(secret.as_bytes());
@@ -226,9 +226,9 @@ async fn a_token_opens_the_api_s_own_door_as_far_as_its_access_goes() {
     let (_, list): (_, List<Token>) = mesh.get("a", "/v1/tokens").await;
     assert_eq!(list.items[0].access, "deployer/shop");
     let (_, log): (_, List<AuditEntry>) = mesh.get("a", "/v1/audit").await;
-    let said: Vec<_> = log.items.iter().map(|it| (&*it.by, &*it.what)).collect();
+    let entries: Vec<_> = log.items.iter().map(|it| (&*it.by, &*it.what)).collect();
     assert_eq!(
-        said,
+        entries,
         [
             ("token:ci", "apply shop/one"),
             ("user", "grant hosts to namespace shop"),
@@ -280,10 +280,10 @@ async fn the_removal_of_the_lead_that_is_asked_is_in_the_audit_log() {
     })
     .await;
     let (_, log): (_, List<AuditEntry>) = mesh.get(&other, "/v1/audit").await;
-    let mut said: Vec<_> = log.items.iter().map(|it| (&*it.by, &*it.what)).collect();
+    let mut entries: Vec<_> = log.items.iter().map(|it| (&*it.by, &*it.what)).collect();
     // Once for each time that it was asked.
-    said.dedup();
-    assert_eq!(said, [("user", &*format!("ask to remove lead {asked}"))]);
+    entries.dedup();
+    assert_eq!(entries, [("user", &*format!("ask to remove lead {asked}"))]);
     let ended = mesh.ended(&asked).await;
     assert!(matches!(ended, Err(LeadError::Removed { .. })), "{ended:?}");
     mesh.end().await;

@@ -63,15 +63,15 @@ async fn next<T: DeserializeOwned>(lines: &mut Lines) -> Option<WatchEvent<T>> {
 #[derive(Default)]
 struct Reader {
     /// Each change as it was told: `+NAME` or `-NAME`.
-    told: Vec<String>,
+    events: Vec<String>,
     at: Option<Revision>,
 }
 
 impl Reader {
     /// Reads until a revision with so many changes was told.
     async fn read(&mut self, lines: &mut Lines, changes: usize) {
-        while !self.bookmark(lines).await || self.told.len() < changes {}
-        assert_eq!(self.told.len(), changes, "{:?}", self.told);
+        while !self.bookmark(lines).await || self.events.len() < changes {}
+        assert_eq!(self.events.len(), changes, "{:?}", self.events);
     }
 
     /// Reads the next line; whether it was a bookmark.
@@ -79,9 +79,9 @@ impl Reader {
         match next::<Application>(lines).await.unwrap() {
             WatchEvent::Put { key, item } => {
                 assert_eq!(key, item.name);
-                self.told.push(format!("+{key}"));
+                self.events.push(format!("+{key}"));
             }
-            WatchEvent::Delete { key } => self.told.push(format!("-{key}")),
+            WatchEvent::Delete { key } => self.events.push(format!("-{key}")),
             WatchEvent::Bookmark { revision } => {
                 assert!(self.at <= Some(revision), "{revision} after {:?}", self.at);
                 self.at = Some(revision);
@@ -122,14 +122,14 @@ async fn a_watch_goes_on_at_another_lead_and_tells_every_change_once() {
     let mut lines = watch(&mesh, &leader, "applications", reader.at).await;
     create(&mesh, &x, "four").await;
     reader.read(&mut lines, 5).await;
-    let told = [
+    let expected = [
         "+shop/one",
         "+shop/two",
         "+shop/three",
         "-shop/one",
         "+shop/four",
     ];
-    assert_eq!(reader.told, told);
+    assert_eq!(reader.events, expected);
 
     let (_, list): (_, List<Application>) = mesh.get(&y, "/v1/applications").await;
     let mut lines = watch(&mesh, &y, "applications", list.revision).await;
@@ -250,7 +250,7 @@ async fn who_watches_when_the_mesh_is_restored_begins_anew() {
     let mut reader = Reader::default();
     let mut lines = watch(&mesh, "a", "applications", None).await;
     reader.read(&mut lines, 1).await;
-    assert_eq!(reader.told, ["+shop/one"]);
+    assert_eq!(reader.events, ["+shop/one"]);
     assert_eq!(reader.at.unwrap().incarnation, 1);
     mesh.end().await;
 }

@@ -92,16 +92,16 @@ mod tests {
     async fn a_job_learns_that_its_caller_left_and_counts_until_it_has_ended() {
         let jobs = Jobs::new(WorkerPool::default(), 1);
         let (go_on, gate) = mpsc::channel();
-        let (tell, told) = oneshot::channel();
+        let (sender, receiver) = oneshot::channel();
         let mut first = Box::pin(jobs.run(move |cancellation| {
             gate.recv().unwrap();
-            tell.send(cancellation.is_due(Instant::now() + Duration::from_secs(3600)))
+            sender.send(cancellation.is_due(Instant::now() + Duration::from_secs(3600)))
         }));
         assert!(poll!(&mut first).is_pending());
         drop(first);
         assert_eq!(jobs.permits.available_permits(), 0);
         go_on.send(()).unwrap();
-        assert_eq!(told.await, Ok(true));
+        assert_eq!(receiver.await, Ok(true));
         assert_eq!(jobs.run(|_| 7).await, Ok(7));
     }
 }

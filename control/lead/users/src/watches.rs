@@ -77,12 +77,12 @@ pub(crate) struct CutOff;
 
 impl Watches {
     /// Records the changes of the last entry. The caller still holds the replica's lock.
-    pub fn tell(&self, base: &KnowledgeBase) {
+    pub fn record_changes(&self, base: &KnowledgeBase) {
         if !self.is_watched.load(Ordering::Relaxed) {
             return;
         }
         let mut feeds = self.feeds();
-        feeds.retain(|_, watched| watched.tell(base));
+        feeds.retain(|_, watched| watched.record_changes(base));
         self.is_watched.store(!feeds.is_empty(), Ordering::Relaxed);
     }
 
@@ -136,7 +136,7 @@ impl Watches {
 
 impl WatchedFeed {
     /// Updates the feed, and returns whether any watcher is left.
-    fn tell(&mut self, base: &KnowledgeBase) -> bool {
+    fn record_changes(&mut self, base: &KnowledgeBase) -> bool {
         if !self.feed.is_of(base) {
             return false;
         }

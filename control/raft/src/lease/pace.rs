@@ -114,7 +114,7 @@ impl Pace {
         }
     }
 
-    pub fn told(&self) -> PaceReport {
+    pub fn report(&self) -> PaceReport {
         let Timeouts {
             heartbeat, lease, ..
         } = self.tempo();
@@ -132,8 +132,8 @@ impl Pace {
         let mut inner = self.inner();
         match pulse {
             Some(Pulse { rtt_us, .. }) => {
-                let said = rtt_us.map(Duration::from_micros);
-                inner.round_trips.answered(to, took, said, now);
+                let reported = rtt_us.map(Duration::from_micros);
+                inner.round_trips.answered(to, took, reported, now);
             }
             None => inner.round_trips.failed(to),
         }

@@ -22,7 +22,7 @@ struct PeerTrips {
     /// Whether the last probe was answered. If not, the next sample is discarded: a new connection takes longer.
     is_open: bool,
     /// The longest round trip that the peer reported, and the time of the report.
-    said: Option<(Duration, Instant)>,
+    reported: Option<(Duration, Instant)>,
 }
 
 impl PeerTrips {
@@ -37,12 +37,12 @@ impl PeerTrips {
 pub(crate) struct RoundTrips(BTreeMap<SocketAddr, PeerTrips>);
 
 impl RoundTrips {
-    /// Records a response after `took`. `said` is the peer's own longest round trip.
+    /// Records a response after `took`. `reported` is the peer's own longest round trip.
     pub(crate) fn answered(
         &mut self,
         to: SocketAddr,
         took: Duration,
-        said: Option<Duration>,
+        reported: Option<Duration>,
         now: Instant,
     ) {
         let peer = self.0.entry(to).or_default();
@@ -52,7 +52,7 @@ impl RoundTrips {
         if peer.trips.len() > KEPT {
             peer.trips.pop_front();
         }
-        peer.said = said.map(|said| (said, now));
+        peer.reported = reported.map(|reported| (reported, now));
     }
 
     /// Records a failed probe, which yields no sample.
@@ -78,9 +78,9 @@ impl RoundTrips {
 
     /// The longest round trip measured here or recently reported by a peer.
     pub(crate) fn longest(&self, now: Instant) -> Option<Duration> {
-        let said = self.0.values().filter_map(|peer| peer.said);
-        let said = said.filter(|(_, at)| now.saturating_duration_since(*at) <= REPORT_TTL);
-        said.map(|(said, _)| said).max().max(self.own())
+        let reported = self.0.values().filter_map(|peer| peer.reported);
+        let reported = reported.filter(|(_, at)| now.saturating_duration_since(*at) <= REPORT_TTL);
+        reported.map(|(reported, _)| reported).max().max(self.own())
     }
 }
 

@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn what_has_no_room_waits_and_the_first_always_goes() {
+    fn entries_beyond_the_budget_wait_and_the_first_always_goes() {
         let recent = recent(5..10);
         for (bytes, want) in [(0, 1), (9, 1), (10, 1), (29, 2), (30, 3), (1000, 5)] {
             let entries = recent.range(&(5..10), ByteBudget::new(bytes)).unwrap();
@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_cut_off_at_either_end_is_not_found_any_more() {
+    fn entries_cut_off_at_either_end_are_not_found_any_more() {
         let mut recent = recent(1..10);
         recent.truncate_from(8);
         recent.purge_to(2);

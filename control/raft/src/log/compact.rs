@@ -124,7 +124,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_left_of_too_much_is_half_of_it_or_the_last_entry() {
+    fn an_oversized_log_is_cut_to_half_or_to_the_last_entry() {
         let of = |sizes: &[usize]| {
             let mut weight = LogSize::default();
             for (index, size) in (10..).zip(sizes) {

@@ -105,7 +105,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn what_is_packed_while_it_is_encoded_is_what_is_encoded() {
+    fn a_snapshot_packed_while_it_is_encoded_unpacks_to_its_encoding() {
         for length in [0, 1, 100_000_u32] {
             let value: Vec<u32> = (0..length).map(|it| it / 100).collect();
             let encoded = encode(&value).unwrap();
@@ -118,7 +118,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn what_is_no_frame_is_an_error() {
+    fn a_malformed_frame_is_an_error() {
         let packed = PackedSnapshot::of_bytes(b"data").unwrap().bytes;
         let mut other = packed.clone();
         other[0] ^= 1;

@@ -109,7 +109,7 @@ async fn entries_are_written_between_the_parts_of_a_snapshot() {
 }
 
 #[tokio::test]
-async fn what_is_read_while_the_next_one_takes_its_place_is_one_snapshot() {
+async fn a_read_during_a_replacement_returns_one_whole_snapshot() {
     let storage = Arc::new(FailingDisk::default());
     storage.0.store(usize::MAX, Ordering::Relaxed);
     let disk = Disk::open(storage).unwrap();

@@ -13,14 +13,18 @@ pub(super) struct PrintedRows {
 
 impl PrintedRows {
     /// Renders the rows that a revision changed. `is_all` marks a full list, and `None` a deletion.
-    pub(super) fn rows<T: Rows>(&mut self, told: Vec<(String, Option<T>)>, is_all: bool) -> String {
+    pub(super) fn rows<T: Rows>(
+        &mut self,
+        changes: Vec<(String, Option<T>)>,
+        is_all: bool,
+    ) -> String {
         let is_first = self.widths.is_empty();
         let mut gone = BTreeSet::new();
         if is_all {
             gone.extend(self.rows.keys().cloned());
         }
         let mut rows = Vec::new();
-        for (key, thing) in told {
+        for (key, thing) in changes {
             gone.remove(&key);
             let Some(thing) = thing else {
                 gone.insert(key);
@@ -82,24 +86,28 @@ mod tests {
     #[test]
     fn only_what_reads_otherwise_is_shown_also_when_everything_is_told_again() {
         let mut board = PrintedRows::default();
-        let told = |key: &str, count: Option<u32>| (key.to_owned(), count.map(Count));
-        let first = board.rows(vec![told("a", Some(0)), told("b", Some(10))], true);
+        let change = |key: &str, count: Option<u32>| (key.to_owned(), count.map(Count));
+        let first = board.rows(vec![change("a", Some(0)), change("b", Some(10))], true);
         assert_eq!(
             first,
             "CHANGE   NAME  READY\n         web   0\n         web   10\n"
         );
-        let same = board.rows(vec![told("a", Some(0))], false);
+        let same = board.rows(vec![change("a", Some(0))], false);
         assert_eq!(same, "");
         let next = board.rows(
-            vec![told("b", None), told("a", Some(1)), told("c", Some(0))],
+            vec![
+                change("b", None),
+                change("a", Some(1)),
+                change("c", Some(0)),
+            ],
             false,
         );
         assert_eq!(
             next,
             "changed  web   1\nnew      web   0\ngone     web   10\n"
         );
-        let anew = board.rows(vec![told("a", Some(1)), told("d", Some(2))], true);
+        let anew = board.rows(vec![change("a", Some(1)), change("d", Some(2))], true);
         assert_eq!(anew, "new      web   2\ngone     web   0\n");
-        assert_eq!(board.rows(vec![told("x", None)], false), "");
+        assert_eq!(board.rows(vec![change("x", None)], false), "");
     }
 }

@@ -192,7 +192,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_established_is_told_from_what_opens_or_closes() {
+    fn an_established_flow_is_distinguished_from_one_that_opens_or_closes() {
         use layout::{
             FLOW_ESTABLISHED, FLOW_FIN_BACKEND, FLOW_FIN_CLIENT, FLOW_RST, FLOW_SYN, FLOW_SYN_ACK,
         };

@@ -170,7 +170,7 @@ fn with_any_port_only_a_declared_port_is_translated() {
 }
 
 #[test]
-fn what_is_refused_is_told_with_the_programs_reason() {
+fn a_refused_packet_is_reported_with_the_programs_reason() {
     let maps = maps();
     let to = |to: [u8; 4]| ask(&maps, |request| request.to = to.into()).unwrap();
     assert_eq!(reason(&to([10, 24, 0, 6])), "not_linked");

@@ -70,17 +70,17 @@ impl World {
     /// Each node probes its neighbours in turn, with up to 5 % jitter. Returns the number of published changes.
     fn run(&mut self, rounds: usize) -> usize {
         let nodes = self.places.len();
-        let mut told = 0;
+        let mut updates = 0;
         for round in 0..rounds {
             for node in 0..nodes {
                 let peer = self.neighbours[node][round % NEIGHBOURS];
                 let jitter = 950 + self.up_to(100);
                 let rtt = (u64::from(self.rtt_us[node][peer]) * u64::from(jitter) / 1_000) as u32;
                 let coordinate = self.places[peer].coordinate();
-                told += usize::from(self.places[node].learn(&coordinate, rtt));
+                updates += usize::from(self.places[node].learn(&coordinate, rtt));
             }
         }
-        told
+        updates
     }
 
     /// Relative errors of all estimates, sorted; those of `node` only where one is named.
@@ -154,12 +154,12 @@ fn nodes_that_come_find_their_place_and_move_the_others_little() {
 #[test]
 fn a_place_is_told_rarely_once_it_is_found() {
     let mut world = World::new(60, 13);
-    assert!(world.places.iter().all(|place| place.told().is_none()));
+    assert!(world.places.iter().all(|place| place.published().is_none()));
     world.run(60 * NEIGHBOURS);
-    assert!(world.places.iter().all(|place| place.told().is_some()));
+    assert!(world.places.iter().all(|place| place.published().is_some()));
     // An hour at one answer a second.
-    let told = world.run(3_600);
-    let per_node = told as f64 / 60.0;
+    let updates = world.run(3_600);
+    let per_node = updates as f64 / 60.0;
     assert!(per_node < 60.0, "{per_node} an hour and node");
 }
 

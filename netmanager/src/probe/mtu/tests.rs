@@ -120,7 +120,7 @@ fn a_path_that_widens_is_used_again_after_a_minute() {
 }
 
 #[test]
-fn what_was_known_before_is_used_until_the_path_is_measured() {
+fn a_stored_mtu_is_used_until_the_path_is_measured() {
     let mut paths = Paths::new(BTreeMap::from([(PEER, 1340), (8, 9_000)]));
     paths.set([PEER, 8], DEVICE, Duration::ZERO);
     assert_eq!(paths.narrow(), BTreeMap::from([(PEER, 1340)]));

@@ -35,7 +35,7 @@ const REST: u64 = 400;
 
 pub(super) struct Client {
     pub(super) number: usize,
-    pub(super) doors: Vec<MemberEndpoint>,
+    pub(super) endpoints: Vec<MemberEndpoint>,
     pub(super) registers: Arc<Registers>,
     pub(super) random: Random,
     pub(super) stop: Arc<AtomicBool>,
@@ -52,7 +52,7 @@ impl Client {
     /// # Errors
     /// A lead returns an invalid response.
     pub(super) async fn run(mut self) -> Result<()> {
-        let mut connections = self.doors.iter().map(|_| None).collect::<Vec<_>>();
+        let mut connections = self.endpoints.iter().map(|_| None).collect::<Vec<_>>();
         let mut number = 0;
         while !self.stop.load(Ordering::Relaxed) {
             let place = self.random.within(0, AT_A_TIME);
@@ -64,8 +64,8 @@ impl Client {
                     self.read(&mut connections, lead, place).await?;
                 }
                 40..94 => {
-                    let wish = Mutation::Write(self.registers.value());
-                    self.change(&mut connections, (lead, place), &key, wish)
+                    let mutation = Mutation::Write(self.registers.value());
+                    self.change(&mut connections, (lead, place), &key, mutation)
                         .await?;
                 }
                 _ => {
@@ -90,8 +90,8 @@ impl Client {
     /// # Errors
     /// When one does not answer.
     pub(super) async fn look(self) -> Result<()> {
-        for lead in 0..self.doors.len() {
-            let mut connections: Vec<_> = self.doors.iter().map(|_| None).collect();
+        for lead in 0..self.endpoints.len() {
+            let mut connections: Vec<_> = self.endpoints.iter().map(|_| None).collect();
             for place in 0..AT_A_TIME {
                 let is_answered = self.read(&mut connections, lead, place).await?;
                 ensure!(is_answered, "lead {lead} does not answer after the faults");
@@ -109,7 +109,7 @@ impl Client {
         let asked = async {
             let open = match connection.take() {
                 Some(open) => open,
-                None => self.doors[lead].open().await?,
+                None => self.endpoints[lead].open().await?,
             };
             let answer = open.ask(request).await?;
             // Only a working connection is reused.
@@ -145,9 +145,9 @@ impl Client {
         connections: &mut [Option<Connection>],
         (first, place): (usize, u64),
         key: &str,
-        wish: Mutation,
+        mutation: Mutation,
     ) -> Result<()> {
-        let deed = match wish {
+        let deed = match mutation {
             Mutation::Write(value) => RegisterOp::Write(value),
             Mutation::Remove => RegisterOp::Remove,
         };
@@ -156,7 +156,7 @@ impl Client {
         let mut lead = first;
         let mut done = None;
         while done.is_none() && Instant::now() < end {
-            let mut request = match wish {
+            let mut request = match mutation {
                 Mutation::Write(value) => {
                     let goal = goal(begun.register, value).into();
                     request("POST", "/v1/applications", "application/yaml", goal)
@@ -172,7 +172,7 @@ impl Client {
                 done = outcome(deed, &answer)?;
             }
             if done.is_none() {
-                lead = (lead + 1) % self.doors.len();
+                lead = (lead + 1) % self.endpoints.len();
                 sleep(AGAIN).await;
             }
         }
@@ -188,8 +188,8 @@ fn outcome(deed: RegisterOp, answer: &Answer) -> Result<Option<RegisterOp>> {
         (StatusCode::NOT_FOUND, RegisterOp::Remove) => Ok(Some(RegisterOp::Miss)),
         (status, _) if status.is_server_error() => Ok(None),
         (status, _) => {
-            let said = String::from_utf8_lossy(&answer.body);
-            bail!("{deed:?} was answered {status}: {said}")
+            let body = String::from_utf8_lossy(&answer.body);
+            bail!("{deed:?} was answered {status}: {body}")
         }
     }
 }

@@ -234,7 +234,7 @@ impl<'a> Nemesis<'a> {
     }
 
     /// Log of the events at the leads.
-    pub(super) fn told(&self) -> String {
+    pub(super) fn event_log(&self) -> String {
         let mut text = String::new();
         for (at, fault, lasts) in &self.faults {
             // Writing to a `String` cannot fail.

@@ -63,7 +63,7 @@ pub(crate) struct Record<'a> {
     /// Prefix of the file names.
     pub(crate) name: String,
     /// Log of the events at the leads.
-    pub(crate) told: String,
+    pub(crate) event_log: String,
 }
 
 impl ClientPool {
@@ -73,7 +73,7 @@ impl ClientPool {
         let stop = Arc::new(AtomicBool::new(false));
         let mut client = |number| Client {
             number,
-            doors: leads.doors().to_vec(),
+            endpoints: leads.endpoints().to_vec(),
             registers: registers.clone(),
             random: random.fork(),
             stop: stop.clone(),
@@ -125,22 +125,22 @@ impl ClientPool {
         };
         match outcome {
             Ok(()) => Ok(self.registers.seen()),
-            Err(error) => record.keep(&format!("{error:#}"), &self.registers.told()),
+            Err(error) => record.keep(&format!("{error:#}"), &self.registers.failed_histories()),
         }
     }
 }
 
 impl Record<'_> {
     /// Saves the record and returns the failure.
-    fn keep(&self, said: &str, seen: &str) -> Result<ClientStats> {
+    fn keep(&self, error: &str, seen: &str) -> Result<ClientStats> {
         let kept = self.kept.join(format!("{}.txt", self.name));
-        let text = format!("{said}\n\n{}\n{seen}", self.told);
+        let text = format!("{error}\n\n{}\n{seen}", self.event_log);
         fs::write(&kept, text).with_context(|| format!("failed to write {}", kept.display()))?;
         for lead in NAMES {
             let log = self.leads.join(format!("weft/{lead}.log"));
             // The leads' logs are best effort; the history matters.
             let _ = fs::copy(log, self.kept.join(format!("{}-{lead}.log", self.name)));
         }
-        bail!("{said}\nwhat happened is in {}", kept.display())
+        bail!("{error}\nwhat happened is in {}", kept.display())
     }
 }

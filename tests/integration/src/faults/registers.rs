@@ -172,7 +172,7 @@ impl Registers {
     }
 
     /// Formats the histories of unchecked and failed registers.
-    pub(super) fn told(&self) -> String {
+    pub(super) fn failed_histories(&self) -> String {
         let mut text = String::new();
         for (number, register) in &self.inner().registers {
             for operation in register.history.of(*number) {
@@ -219,7 +219,11 @@ mod tests {
             write(&registers, 2, true);
             read(&registers, shown);
             assert_eq!(registers.judge_all().is_ok(), holds, "{shown:?}");
-            assert_eq!(registers.told().is_empty(), holds, "what broke is told");
+            assert_eq!(
+                registers.failed_histories().is_empty(),
+                holds,
+                "what broke is told"
+            );
         }
     }
 

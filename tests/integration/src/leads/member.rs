@@ -21,7 +21,7 @@ pub(super) const WITH_PARENT: [&str; 4] = ["setpriv", "--pdeathsig", "KILL", "--
 
 /// Starts `program` with its output in the file `log`.
 pub fn start(program: &Path, arguments: &[String], log: &Path) -> Result<Process> {
-    let said = File::options()
+    let log_file = File::options()
         .create(true)
         .append(true)
         .open(log)
@@ -32,7 +32,7 @@ pub fn start(program: &Path, arguments: &[String], log: &Path) -> Result<Process
         .args(arguments)
         .stdin(Stdio::null())
         .stdout(Stdio::null())
-        .stderr(said)
+        .stderr(log_file)
         .spawn()
         .context("failed to start setpriv (package util-linux)")?;
     Ok(Process(child))

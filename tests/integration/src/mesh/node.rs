@@ -35,7 +35,7 @@ use weft_netmanager::{
     tunnel::{key_path, pid_path, socket_path},
     wireguard::generation::Generations,
 };
-use weft_rig::command::{Process, said};
+use weft_rig::command::{Process, stdout_of};
 use wireguard_control::{Backend, Device};
 
 use super::{TUNNEL_PORT, service};
@@ -161,7 +161,9 @@ impl Node {
 
     /// Runs a [`Node::subcommand`], which must succeed.
     pub fn succeed(&self, verb: &str) {
-        self.netns.run(|| said(&mut self.subcommand(verb))).unwrap();
+        self.netns
+            .run(|| stdout_of(&mut self.subcommand(verb)))
+            .unwrap();
     }
 
     /// Starts the daemon.
@@ -303,7 +305,7 @@ impl Node {
 
     /// Ends every process in the node's namespace as `kill -9` does.
     fn kill_processes(&self) {
-        let listed = said(Command::new("ip").args(["netns", "pids", self.netns.name()]));
+        let listed = stdout_of(Command::new("ip").args(["netns", "pids", self.netns.name()]));
         for number in listed.unwrap_or_default().lines().flat_map(str::parse) {
             // It may have ended by itself.
             let _ = kill(Pid::from_raw(number), Signal::SIGKILL);

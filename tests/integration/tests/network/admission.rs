@@ -22,7 +22,7 @@ use std::{
 
 use ebpf_common::reason::Reason;
 use serde_json::{Value, json};
-use weft_rig::command::said;
+use weft_rig::command::stdout_of;
 use weft_testkit::wait::{ensure, retry, slowed};
 use weft_tests::{
     Netns,
@@ -251,7 +251,7 @@ fn a_site_that_ignores_its_links_reaches_only_the_linked_ports() {
     story.scan_unchecked(RELAYED);
 
     // The relay ends with its lead.
-    said(story.lab.command("kill").arg(LEAD)).unwrap();
+    stdout_of(story.lab.command("kill").arg(LEAD)).unwrap();
     story.scan(DIRECT, Admission::Checked);
     story.scan_unchecked(DIRECT);
 }

@@ -61,15 +61,15 @@ fn start(authority: &Authority, address: SocketAddr) -> Follower {
         applied: None,
         version: "0".into(),
     };
-    let (outbox, said) = watch::channel(Outbox {
+    let (outbox, outbox_receiver) = watch::channel(Outbox {
         hello: Some(hello),
         ..Outbox::default()
     });
     let (sender, tables) = mpsc::channel(4);
-    let (told, conditions) = watch::channel(Conditions::default());
+    let (conditions_sender, conditions) = watch::channel(Conditions::default());
     let inbox = Inbox {
         tables: sender,
-        conditions: told,
+        conditions: conditions_sender,
         pods: watch::Sender::new(None),
         revoked: watch::Sender::default(),
     };
@@ -77,12 +77,15 @@ fn start(authority: &Authority, address: SocketAddr) -> Follower {
         tables,
         conditions,
         outbox,
-        _task: tokio::spawn(follow(agent, said, inbox)),
+        _task: tokio::spawn(follow(agent, outbox_receiver, inbox)),
     }
 }
 
 async fn heard(agent: &mut Agent) -> FromNode {
-    timeout(SOON, agent.said.recv()).await.unwrap().unwrap()
+    timeout(SOON, agent.from_node.recv())
+        .await
+        .unwrap()
+        .unwrap()
 }
 
 /// Returns the next message that `wanted` accepts, skipping periodic measurements.
@@ -101,8 +104,8 @@ async fn tables_come_in_and_what_is_applied_goes_out() {
     let mut agent = Agent::open(&folder, ANYWHERE.parse().unwrap()).await;
     let mut follower = start(&authority, agent.address);
     assert!(matches!(heard(&mut agent).await, FromNode::Hello(hello) if hello.node == "n1"));
-    let told = ToNode::Table(Box::new(table(3)));
-    agent.tell.send(Ok(told)).await.unwrap();
+    let message = ToNode::Table(Box::new(table(3)));
+    agent.to_node.send(Ok(message)).await.unwrap();
     let got = timeout(SOON, follower.tables.recv()).await.unwrap();
     assert_eq!(got, Some(table(3)));
     let load = BackendLoad {
@@ -113,8 +116,8 @@ async fn tables_come_in_and_what_is_applied_goes_out() {
         loads: vec![load],
         ..Conditions::default()
     };
-    let told = ToNode::Conditions(conditions.clone());
-    agent.tell.send(Ok(told)).await.unwrap();
+    let message = ToNode::Conditions(conditions.clone());
+    agent.to_node.send(Ok(message)).await.unwrap();
     let changed = timeout(SOON, follower.conditions.changed()).await.unwrap();
     assert!(changed.is_ok());
     assert_eq!(*follower.conditions.borrow(), conditions);
@@ -181,7 +184,10 @@ async fn the_agent_of_another_cluster_and_a_lead_are_not_followed() {
         let _follower = start(&authority, agent.address);
         let refused = timeout(SOON, agent.refused.recv()).await.unwrap();
         assert!(refused.is_some(), "{role}");
-        assert!(agent.said.try_recv().is_err(), "{role} heard something");
+        assert!(
+            agent.from_node.try_recv().is_err(),
+            "{role} heard something"
+        );
     }
 }
 
@@ -199,8 +205,12 @@ async fn an_agent_whose_certificate_is_revoked_is_followed_no_more_and_one_with_
         holders: BTreeMap::new(),
         certificates: BTreeMap::from([(print, "weft://m/agent/edge".to_owned())]),
     };
-    for told in [revoked, Revoked::default()] {
-        agent.tell.send(Ok(ToNode::Revoked(told))).await.unwrap();
+    for revocations in [revoked, Revoked::default()] {
+        agent
+            .to_node
+            .send(Ok(ToNode::Revoked(revocations)))
+            .await
+            .unwrap();
     }
     // The stream ends, and the same agent is refused from then on.
     let refused = timeout(SOON, agent.refused.recv()).await.unwrap();

@@ -9,7 +9,7 @@ const SEED: u64 = 7;
 
 #[test]
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
-fn what_clients_see_of_leads_under_faults_is_linearizable() {
+fn clients_see_a_linearizable_history_of_leads_under_faults() {
     let weft = binary("weft");
     let data = tempfile::tempdir().unwrap();
     let faults = Faults {

@@ -220,7 +220,7 @@ fn a_pod_that_vanished_is_forgotten_and_a_release_that_waited_is_carried_out() {
 
 #[test]
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
-fn what_cannot_be_is_refused_by_name() {
+fn an_impossible_request_is_refused_by_name() {
     let mut node = machine::prepare("bad", &[]);
     node.run();
     node.wait_open();
@@ -252,10 +252,10 @@ fn what_cannot_be_is_refused_by_name() {
     let mut second = node.command("state", "other.sock");
     let output = node.netns.output(&mut second).unwrap();
     assert!(!output.status.success());
-    let said = String::from_utf8_lossy(&output.stderr).into_owned();
+    let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
     assert!(
-        said.contains("another NetManager") && said.contains("runs on the state directory"),
-        "{said}"
+        stderr.contains("another NetManager") && stderr.contains("runs on the state directory"),
+        "{stderr}"
     );
 }
 

@@ -94,8 +94,8 @@ impl Observer {
 
     fn follow_by(node: &Node, request: FlowsRequest) -> Self {
         let mut observer = Self::ask(node, &Request::Flows(request));
-        let said = observer.next();
-        assert!(matches!(said, ObserveReply::Following { .. }), "{said:?}");
+        let reply = observer.next();
+        assert!(matches!(reply, ObserveReply::Following { .. }), "{reply:?}");
         observer
     }
 
@@ -111,7 +111,7 @@ impl Observer {
             match self.next() {
                 ObserveReply::Flow(event) if event.verdict == verdict => return *event,
                 ObserveReply::Flow(_) | ObserveReply::Following { .. } => {}
-                said => panic!("{said}"),
+                reply => panic!("{reply}"),
             }
         }
     }
@@ -119,7 +119,7 @@ impl Observer {
     fn trace(&mut self) -> Trace {
         match self.next() {
             ObserveReply::Trace(trace) => *trace,
-            said => panic!("{said}"),
+            reply => panic!("{reply}"),
         }
     }
 }
@@ -287,7 +287,7 @@ fn who_does_not_read_is_cut_off_with_a_line_that_says_so_and_nobody_else_notices
                     ObserveReply::Lost { limited, full } => {
                         lost.fetch_add(limited + full, Ordering::Relaxed);
                     }
-                    said => panic!("{said}"),
+                    reply => panic!("{reply}"),
                 }
             }
         });
@@ -306,7 +306,7 @@ fn who_does_not_read_is_cut_off_with_a_line_that_says_so_and_nobody_else_notices
         match slow.next() {
             ObserveReply::Cut { why } => break why,
             ObserveReply::Flow(_) | ObserveReply::Lost { .. } | ObserveReply::Following { .. } => {}
-            said => panic!("{said}"),
+            reply => panic!("{reply}"),
         }
     };
     assert!(why.contains("messages behind"), "{why}");
@@ -386,8 +386,8 @@ fn a_trace_says_where_a_probe_then_goes_also_on_another_node() {
         }
     }
     let nobody = traced("nobody", [10, 24, 0, 5].into(), false);
-    let said = Observer::ask(near, &Request::Trace(nobody)).next();
-    let ObserveReply::Refused { message } = said else {
+    let reply = Observer::ask(near, &Request::Trace(nobody)).next();
+    let ObserveReply::Refused { message } = reply else {
         panic!("nobody is no pod");
     };
     assert!(

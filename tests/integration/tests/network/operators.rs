@@ -92,16 +92,16 @@ fn messages_and_exit_codes_say_what_is_so() {
     desk.soon("weft get applications --credentials bob 2>&1 | grep 'is not valid yet'");
     desk.soon("weft backup --out backup");
     for change in ["apply -f small.yaml", "restore backup"] {
-        let said = desk
+        let printed = desk
             .run(None, &format!("weft {change} >/dev/full"))
             .unwrap_err();
-        assert!(!said.contains("was not"), "{said}");
+        assert!(!printed.contains("was not"), "{printed}");
     }
     desk.soon("weft lead remove c");
     assert_eq!(desk.exit_code("c"), Some(65));
     desk.kill("b");
-    let said = desk.run(None, "weft apply -f small.yaml").unwrap_err();
-    assert!(said.contains("may or may not have been"), "{said}");
+    let printed = desk.run(None, "weft apply -f small.yaml").unwrap_err();
+    assert!(printed.contains("may or may not have been"), "{printed}");
     let logged = |env| {
         desk.done(&format!(
             "{env} WEFT_LOG=trace script -qc 'weft status' /dev/null"

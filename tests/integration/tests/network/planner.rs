@@ -51,11 +51,11 @@ impl Node {
         self.maps.datapath().apply(&writes).unwrap();
         self.planner.wrote(&writes);
 
-        let mut believed = self.planner.have().clone();
-        let vips = || believed.vips.values().filter(|vip| vip.slot_count > 0);
+        let mut expected = self.planner.have().clone();
+        let vips = || expected.vips.values().filter(|vip| vip.slot_count > 0);
         let is_used = |base: &u32| vips().any(|vip| vip.slot_base == *base);
-        believed.runs.retain(|base, _| is_used(base));
-        assert_eq!(self.maps.datapath().state().unwrap(), believed);
+        expected.runs.retain(|base, _| is_used(base));
+        assert_eq!(self.maps.datapath().state().unwrap(), expected);
         planned
     }
 }

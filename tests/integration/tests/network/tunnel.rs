@@ -36,7 +36,7 @@ const SOON: Duration = Duration::from_secs(30);
 
 #[test]
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
-fn what_the_kernel_has_carries_both_families_and_the_trial_leaves_nothing() {
+fn the_tunnel_that_this_kernel_allows_carries_both_families_and_the_trial_leaves_nothing() {
     let (mut a, mut b) = connected_by("kernel", None);
     let kind = a.ensure().unwrap().kind;
     println!("this kernel's tunnels: {kind:?}");

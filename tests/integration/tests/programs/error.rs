@@ -105,11 +105,11 @@ fn a_backend_learns_that_its_client_has_stopped_listening() {
         let (_, seen) = stage.deliver(CLIENT, &Packet::udp(client, vip, b"question"));
         let answer = Packet::udp(seen.mirrored_ends().0, seen.mirrored_ends().1, b"answer");
         let (_, heard) = stage.deliver(3, &answer);
-        let (to, told) = stage.deliver(CLIENT, &error(client.0, &heard, 0));
+        let (to, delivered) = stage.deliver(CLIENT, &error(client.0, &heard, 0));
         assert_eq!(to, 3);
         assert_eq!(seen.dport, TARGET);
         assert_eq!(
-            without_quoted_checksum(&told),
+            without_quoted_checksum(&delivered),
             without_quoted_checksum(&error(client.0, &answer, 0))
         );
     }

@@ -148,8 +148,8 @@ fn a_connection_that_was_idle_for_hours_goes_on() {
             stage.deliver(CLIENT, &segment(family, 1, ACK | PSH, 101)).0,
             3
         );
-        let said = Packet::tcp(backend(family, 3), client(family, 1), ACK | PSH, 10, 102);
-        assert_eq!(stage.deliver(3, &said).0, CLIENT);
+        let data = Packet::tcp(backend(family, 3), client(family, 1), ACK | PSH, 10, 102);
+        assert_eq!(stage.deliver(3, &data).0, CLIENT);
         for (_, flow) in stage.node.flows("FLOWS") {
             assert!(flow.last_seen_ns > 1, "both halves are in use");
         }

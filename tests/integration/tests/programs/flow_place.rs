@@ -141,7 +141,7 @@ fn an_answer_is_never_anothers_whichever_of_two_connections_has_the_place() {
 
 #[test]
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
-fn what_opens_or_is_over_gives_its_place_up_in_time_and_what_is_established_never() {
+fn an_opening_or_closed_flow_gives_its_place_up_in_time_and_an_established_one_never() {
     for family in Family::BOTH {
         let mut stage = Stage::serving(&[13]);
         let other = competes(7);

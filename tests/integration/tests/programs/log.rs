@@ -202,7 +202,7 @@ fn a_marked_packet_is_told_at_every_step_whatever_is_sampled() {
         for _ in 0..10 * LOG_MARKED_PER_SECOND {
             stage.send(CLIENT, &syn(family, 9, 7, marked));
         }
-        let told = stage.node.events().len() as u32;
-        assert!(told < 8 * LOG_MARKED_PER_SECOND, "{told}");
+        let logged = stage.node.events().len() as u32;
+        assert!(logged < 8 * LOG_MARKED_PER_SECOND, "{logged}");
     }
 }

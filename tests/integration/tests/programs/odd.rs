@@ -111,7 +111,7 @@ fn options_and_extension_headers_are_kept_on_the_way_there_and_back() {
 
 #[test]
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
-fn what_cannot_be_walked_is_dropped_with_its_reason() {
+fn a_packet_whose_headers_cannot_be_walked_is_dropped_with_its_reason() {
     let [v4, _, _] = questions(Family::V4).map(|packet| packet.bytes());
     let [v6, _, _] = questions(Family::V6).map(|packet| packet.bytes());
     let mut stage = Stage::serving(&[13]);

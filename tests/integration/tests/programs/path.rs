@@ -131,7 +131,7 @@ fn a_remote_nodes_last_hop_is_told_in_the_clients_words() {
 }
 
 /// The answer to a packet that is too big, and the size in it.
-fn size_told(outcome: &Outcome, family: Family) -> u32 {
+fn reported_mtu(outcome: &Outcome, family: Family) -> u32 {
     assert_eq!(outcome.action, REDIRECTED);
     let error = Packet::parse(&outcome.bytes[14..]).expect("a right packet");
     let kind = match family {
@@ -155,7 +155,7 @@ fn a_packet_is_as_large_as_its_peers_path_carries_and_another_peers_does_not_cou
             .peer(endpoint_address(family, REMOTE_NODE + 1, 2), 8, 1300);
         stage.deliver(CLIENT, &large);
         set_path_mtu(&mut stage, family, PATH);
-        assert_eq!(size_told(&stage.send(CLIENT, &large), family), PATH);
+        assert_eq!(reported_mtu(&stage.send(CLIENT, &large), family), PATH);
         assert_eq!(stage.node.count(Reason::TooBig), 1);
         let fits = Packet::udp(client(family), vip(family), &full[1..]);
         stage.deliver(CLIENT, &fits);
@@ -170,7 +170,7 @@ fn a_packet_is_as_large_as_its_peers_path_carries_and_another_peers_does_not_cou
             payload: full.clone(),
             ..question.mirrored()
         };
-        assert_eq!(size_told(&stage.send(3, &answer), family), PATH);
+        assert_eq!(reported_mtu(&stage.send(3, &answer), family), PATH);
         stage.deliver(
             3,
             &Packet {
@@ -203,7 +203,7 @@ fn only_the_first_of_the_fragments_that_are_too_big_is_answered() {
             assert_eq!(stage.node.counts(), []);
             continue;
         }
-        assert_eq!(size_told(&send(&pieces[0]), family), PATH_FLOOR);
+        assert_eq!(reported_mtu(&send(&pieces[0]), family), PATH_FLOOR);
         assert_eq!(send(&pieces[1]).action, DROPPED);
     }
 }
@@ -225,7 +225,7 @@ fn with_the_kernels_tunnel_a_narrow_path_is_told_also_without_df() {
     );
     set_path_mtu(&mut stage, family, PATH_FLOOR);
     assert_eq!(
-        size_told(&stage.send_bytes(CLIENT, first), family),
+        reported_mtu(&stage.send_bytes(CLIENT, first), family),
         PATH_FLOOR
     );
 }
@@ -246,12 +246,12 @@ fn the_node_endpoints_probes_may_be_larger_than_what_is_known_of_the_path() {
     let own = node(Family::V6);
     let full = probe(own, PATH_PORT, TUNNEL_MTU);
     assert_eq!(stage.deliver(NODE_ENDPOINT, &full), (0, full.clone()));
-    for (packet, told) in [
+    for (packet, mtu) in [
         (probe(own, PATH_PORT, TUNNEL_MTU + 1), PATH_FLOOR),
         (probe(own, ECHO_PORT, TUNNEL_MTU), PATH_FLOOR),
     ] {
         let outcome = stage.send(NODE_ENDPOINT, &packet);
-        assert_eq!(size_told(&outcome, Family::V6), told);
+        assert_eq!(reported_mtu(&outcome, Family::V6), mtu);
     }
 }
 
@@ -312,13 +312,13 @@ fn a_connection_through_the_tunnel_is_told_what_the_path_carries() {
         let local = (endpoint_address(family, NODE, 3), TARGET);
         let far = (endpoint_address(family, REMOTE_NODE, 9), 40_000);
         for size in SEGMENT_SIZES {
-            for (told, want) in options(size).into_iter().zip(options(size.min(most))) {
+            for (offered, want) in options(size).into_iter().zip(options(size.min(most))) {
                 // The client's SYN, the local backend's answer to a remote one: into the tunnel.
                 for (from, packet) in [
                     (CLIENT, Packet::tcp(client(family), vip(family), SYN, 7, 0)),
                     (3, Packet::tcp(local, far, SYN | ACK, 7, 8)),
                 ] {
-                    let outcome = stage.send_bytes(from, &with_tcp_options(&packet, &told));
+                    let outcome = stage.send_bytes(from, &with_tcp_options(&packet, &offered));
                     assert_eq!(outcome.action, REDIRECTED);
                     assert_eq!(options_of(&outcome.bytes[14..]), want, "{size}");
                 }
@@ -327,7 +327,7 @@ fn a_connection_through_the_tunnel_is_told_what_the_path_carries() {
                     Packet::tcp(remote(family), client(family), SYN | ACK, 9, 8),
                     Packet::tcp(far, local, SYN, 9, 0),
                 ] {
-                    let outcome = stage.node.from_tunnel(&with_tcp_options(&packet, &told));
+                    let outcome = stage.node.from_tunnel(&with_tcp_options(&packet, &offered));
                     assert_eq!(outcome.action, REDIRECTED);
                     assert_eq!(options_of(&outcome.bytes[14..]), want, "{size}");
                 }

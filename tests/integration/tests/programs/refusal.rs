@@ -384,7 +384,7 @@ fn a_packet_shorter_than_it_says_is_dropped() {
 
 #[test]
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
-fn what_is_larger_than_the_tunnel_takes_is_answered_with_its_size() {
+fn a_packet_too_large_for_the_tunnel_is_answered_with_the_tunnels_mtu() {
     use weft_tests::program::stage::{REMOTE_BACKEND, TUNNEL_MTU};
     for family in Family::BOTH {
         let header = match family {

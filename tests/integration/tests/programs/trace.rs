@@ -217,8 +217,8 @@ proptest! {
     ) {
         let mut stage = stage(&slots);
         for shot in &shots[..100] {
-            let said = says(&ask(&mut stage, &shot.request()));
-            prop_assert_eq!(said, did(&mut stage, shot), "{:?}", shot);
+            let traced = says(&ask(&mut stage, &shot.request()));
+            prop_assert_eq!(traced, did(&mut stage, shot), "{:?}", shot);
         }
         // Some die and some drain, under the flows that are there.
         for (number, drains) in gone {
@@ -228,8 +228,8 @@ proptest! {
             stage.node.backend(index, &backend);
         }
         for shot in &shots {
-            let said = says(&ask(&mut stage, &shot.request()));
-            prop_assert_eq!(said, did(&mut stage, shot), "{:?}", shot);
+            let traced = says(&ask(&mut stage, &shot.request()));
+            prop_assert_eq!(traced, did(&mut stage, shot), "{:?}", shot);
         }
     }
 }

@@ -401,7 +401,7 @@ fn answer_of(seen: &[u8], flags: u8) -> Vec<u8> {
 
 #[test]
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
-fn what_comes_back_of_a_packet_of_any_kind_is_what_was_sent() {
+fn a_packet_of_any_kind_comes_back_as_it_was_sent() {
     let stage = RefCell::new(stage());
     proptest!(ProptestConfig::with_cases(CASES), |(drawn in drawn())| {
         let mut stage = stage.borrow_mut();

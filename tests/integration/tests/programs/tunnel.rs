@@ -100,7 +100,7 @@ fn probes_of_other_nodes_reach_the_node_endpoint() {
 
 #[test]
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
-fn what_the_host_listens_to_besides_is_not_reached_through_the_tunnel() {
+fn other_listeners_of_the_host_are_not_reached_through_the_tunnel() {
     for family in Family::BOTH {
         let mut stage = Stage::default();
         let peer = (
@@ -150,7 +150,7 @@ fn the_tunnel_brings_only_packets_of_remote_endpoints() {
 
 #[test]
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
-fn what_comes_out_of_a_tunnel_never_goes_into_one() {
+fn a_packet_out_of_a_tunnel_never_goes_into_one() {
     for family in Family::BOTH {
         let mut stage = Stage::serving(&[REMOTE_BACKEND]);
         let source = (endpoint_address(family, REMOTE_NODE, 9), 1);

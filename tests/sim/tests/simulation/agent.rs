@@ -216,7 +216,7 @@ impl AgentHost {
     /// Kills the agent, and deletes its state directory.
     pub(crate) fn lose_state(&mut self, now: u64) {
         self.crash(now);
-        self.machine.shelf.clear();
+        self.machine.storage.clear();
         self.machine.plant.forget_leads();
     }
 
@@ -254,7 +254,7 @@ impl AgentHost {
     pub(crate) fn step(&mut self, now: u64, serving: &Serving) {
         for place in 0..=self.workers.len() {
             let machine = self.machines().nth(place).expect("it has been counted");
-            let changes = Some(machine.shelf.changes());
+            let changes = Some(machine.storage.changes());
             let agent = match self.position.has_standbys && changes != machine.agent_read {
                 true => takeover::agent_of(machine),
                 false => machine.agent,
@@ -280,7 +280,7 @@ impl AgentHost {
 pub(crate) struct Seat {
     pub(crate) host: HostId,
     pub(crate) position: AgentPosition,
-    pub(crate) shelf: SimStateDir,
+    pub(crate) storage: SimStateDir,
     pub(crate) plant: Plant,
     lines: Lines,
     clock: HostClock,
@@ -294,7 +294,7 @@ impl Seat {
         Self {
             host: machine.id,
             position,
-            shelf: machine.shelf.clone(),
+            storage: machine.storage.clone(),
             plant: machine.plant.clone(),
             lines: machine.lines.clone(),
             clock: machine.clock.clone(),
@@ -320,25 +320,25 @@ impl Seat {
 
     /// The agent that has joined.
     pub(crate) fn first_agent(&self) -> impl Future<Output = ()> + Send + use<> {
-        self.agent(self.shelf.clone(), self.plant.clone(), None)
+        self.agent(self.storage.clone(), self.plant.clone(), None)
     }
 
     /// The agent's main task; mirrors `Agent::take_over`. A successor has its term, and the node that it replaces.
     pub(crate) fn agent<D: Driver>(
         &self,
-        shelf: SimStateDir,
+        storage: SimStateDir,
         driver: D,
         succession: Option<(u64, Option<String>)>,
     ) -> impl Future<Output = ()> + Send + use<D> {
         let now = Instant::now().into_std();
-        let shelf: Arc<dyn StateStorage> = Arc::new(shelf);
+        let storage: Arc<dyn StateStorage> = Arc::new(storage);
         let name = cluster_name(self.position.cluster);
-        let opened = Store::open(Some(shelf), &name, now);
+        let opened = Store::open(Some(storage), &name, now);
         let (store, writer, kept) = opened.expect("nothing damages what is replaced whole");
         let (events, heard) = mpsc::channel(EVENTS);
         let (outbox, outgoing) = watch::channel(Outbox::default());
-        let (conditions, telling) = watch::channel(Conditions::default());
-        let (said, tapped) = mpsc::channel(EVENTS);
+        let (conditions, conditions_receiver) = watch::channel(Conditions::default());
+        let (tap_sender, tapped) = mpsc::channel(EVENTS);
         let (listener, accepted) = mpsc::unbounded_channel();
         self.port.open(listener, events.clone());
         let serving = serve_workers(name.clone(), accepted, events.clone());
@@ -354,8 +354,8 @@ impl Seat {
             cluster: name,
             facts: watch::channel(reported).1,
             outbox: outgoing,
-            conditions: telling,
-            events: said,
+            conditions: conditions_receiver,
+            events: tap_sender,
             calls: None,
         };
         let lying = (self.setup.lies.clone()).map(|it| lies::intercept(&mut leads, it));
@@ -448,8 +448,8 @@ struct Tap {
 }
 
 impl Tap {
-    async fn run(self, mut said: mpsc::Receiver<Event>, events: mpsc::Sender<Event>) {
-        while let Some(event) = said.recv().await {
+    async fn run(self, mut tapped: mpsc::Receiver<Event>, events: mpsc::Sender<Event>) {
+        while let Some(event) = tapped.recv().await {
             let (now, host) = (self.clock.now(), self.host);
             match &event {
                 Event::Welcomed { welcome, .. } => {

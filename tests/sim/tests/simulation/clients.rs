@@ -201,8 +201,8 @@ impl Owner {
         let random = &mut self.caller.random;
         let service = *random.pick(&["front", "front", "store", "store", "ledger", "quorum"]);
         let to = random.within(0, self.clusters as u64);
-        let wish = format!(r#"{{"slot":"default/shop/{service}#0","to":"cluster{to}"}}"#);
-        let request = wishing("/v1/migrations", wish);
+        let body = format!(r#"{{"slot":"default/shop/{service}#0","to":"cluster{to}"}}"#);
+        let request = json_post("/v1/migrations", body);
         self.caller.ask("owner: migrate", request).await;
     }
 
@@ -234,7 +234,7 @@ impl Admin {
     /// Asks until the group knows a newer member of the name of the lead on `host`.
     pub(crate) async fn replace(mut self, host: HostId) {
         let name = host::name(host);
-        let wish = json!({ "name": name, "address": address(host), "replaces": name });
+        let body = json!({ "name": name, "address": address(host), "replaces": name });
         let mut damaged = None;
         loop {
             let pause = self.0.random.within(100, 500);
@@ -249,13 +249,13 @@ impl Admin {
             if newest > *damaged.get_or_insert(newest) {
                 return;
             }
-            let replace = wishing("/v1/leads", wish.to_string());
+            let replace = json_post("/v1/leads", body.to_string());
             self.0.ask("admin: replace", replace).await;
         }
     }
 }
 
-pub(crate) fn wishing(path: &str, json: String) -> Request<Bytes> {
+pub(crate) fn json_post(path: &str, json: String) -> Request<Bytes> {
     let mut request = request(Method::POST, path, json);
     let json = http::HeaderValue::from_static("application/json");
     request.headers_mut().insert("content-type", json);

@@ -75,8 +75,8 @@ pub(crate) fn intercept(
     client: &mut LeadClient,
     mut scripts: watch::Receiver<Script>,
 ) -> impl Future<Output = ()> + Send + use<> {
-    let (outbox, told) = watch::channel(Outbox::default());
-    let mut truth = std::mem::replace(&mut client.outbox, told);
+    let (outbox, forged) = watch::channel(Outbox::default());
+    let mut truth = std::mem::replace(&mut client.outbox, forged);
     let own = client.facts.borrow().clone();
     let facts = watch::Sender::new(own.clone());
     let (exports, goals) = (watch::Sender::new(None), watch::Sender::new(None));
@@ -102,15 +102,15 @@ pub(crate) fn intercept(
                 random: Random::new(script.seed),
                 script: &script,
             };
-            let told = liar.outbox(truth.borrow().clone());
+            let forged = liar.outbox(truth.borrow().clone());
             if is_new && liar.tells(Lie::Facts) {
                 facts.send_replace(liar.facts(&own));
             }
             if is_new && liar.tells(Lie::Declarations) {
-                exports.send_replace(Some(liar.exports(told.report.as_deref())));
+                exports.send_replace(Some(liar.exports(forged.report.as_deref())));
                 goals.send_replace(Some(liar.goals()));
             }
-            outbox.send_replace(told);
+            outbox.send_replace(forged);
         }
     }
 }

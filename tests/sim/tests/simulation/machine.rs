@@ -60,7 +60,7 @@ pub(crate) struct Machine {
     nodes: Vec<String>,
     /// The time for which a single writer outlasts its lease, milliseconds.
     pub(crate) fence_grace: u64,
-    pub(crate) shelf: SimStateDir,
+    pub(crate) storage: SimStateDir,
     pub(crate) plant: Plant,
     pub(crate) lines: Lines,
     pub(crate) port: AgentPort,
@@ -87,7 +87,7 @@ impl Machine {
             clock: HostClock::default(),
             drift: *random.pick(&DRIFTS),
             ran: 0,
-            shelf: SimStateDir::new(random.fork(), own.clone()),
+            storage: SimStateDir::new(random.fork(), own.clone()),
             own,
             plant: Plant::new(id, nodes.iter().cloned(), random.fork()),
             nodes,
@@ -153,7 +153,7 @@ impl Machine {
         self.crash(now);
         self.has_power = false;
         self.plant.cut_power();
-        self.shelf.cut_power(self.own_time(now));
+        self.storage.cut_power(self.own_time(now));
     }
 
     /// Lets the process do nothing until `until`.
@@ -170,7 +170,7 @@ impl Machine {
     ) {
         let own = self.own_time(now);
         for node in &self.nodes {
-            let ends = self.shelf.fence_at(node);
+            let ends = self.storage.fence_at(node);
             if ends.is_none_or(|ends| own >= ends + self.fence_grace + FENCE) {
                 self.plant.fence(node);
             }

@@ -465,7 +465,7 @@ impl Simulation {
     fn recover(&mut self) -> Result<(), String> {
         let last = self.client(9);
         let done = Arc::new(Mutex::new(false));
-        let said = done.clone();
+        let done_flag = done.clone();
         self.clients.spawn(async move {
             for register in 0..REGISTERS {
                 for lead in 0..LEADS as u64 {
@@ -477,7 +477,7 @@ impl Simulation {
                 }
                 last.read(register, (register + 1) % LEADS as u64).await;
             }
-            *said.lock().unwrap_or_else(PoisonError::into_inner) = true;
+            *done_flag.lock().unwrap_or_else(PoisonError::into_inner) = true;
         });
         let recovery = match self.profile {
             Profile::Leads => RECOVERY,

@@ -70,9 +70,9 @@ impl StandbyAgent for Standby {
         appointment: Appointment,
         shutdown: CancellationToken,
     ) -> BoxFuture<'static, Result<(), String>> {
-        let shelf = self.0.shelf.folder(&format!("agent/{term:x}"), false);
+        let storage = self.0.storage.folder(&format!("agent/{term:x}"), false);
         let agent = self.0.agent(
-            shelf,
+            storage,
             NoInstances::default(),
             Some((term, appointment.replaces)),
         );
@@ -83,25 +83,25 @@ impl StandbyAgent for Standby {
     }
 
     fn forget(&self) {
-        self.0.shelf.remove(|it| it.starts_with("agent/"));
+        self.0.storage.remove(|it| it.starts_with("agent/"));
     }
 }
 
 /// The state of a host's worker.
-fn worker_shelf(host: HostId, shelf: &SimStateDir) -> SimStateDir {
+fn worker_storage(host: HostId, storage: &SimStateDir) -> SimStateDir {
     match first_host_of(host) == host {
-        true => shelf.folder("worker", true),
-        false => shelf.clone(),
+        true => storage.folder("worker", true),
+        false => storage.clone(),
     }
 }
 
-fn record(shelf: &SimStateDir) -> AgentRecord {
-    AgentRecord::load(shelf).expect("nothing damages what is replaced whole")
+fn record(storage: &SimStateDir) -> AgentRecord {
+    AgentRecord::load(storage).expect("nothing damages what is replaced whole")
 }
 
 /// The host that a machine takes for its agent.
 pub(crate) fn agent_of(machine: &Machine) -> HostId {
-    let known = record(&worker_shelf(machine.id, &machine.shelf));
+    let known = record(&worker_storage(machine.id, &machine.storage));
     known
         .node
         .filter(|_| known.term != 0)
@@ -110,18 +110,18 @@ pub(crate) fn agent_of(machine: &Machine) -> HostId {
 
 /// The first host's main task; mirrors `FirstHost::run`.
 pub(crate) async fn first_host(seat: Seat) {
-    let shelf = worker_shelf(seat.host, &seat.shelf);
+    let storage = worker_storage(seat.host, &seat.storage);
     loop {
-        if record(&shelf).term != 0 {
-            seat.shelf
+        if record(&storage).term != 0 {
+            seat.storage
                 .remove(|it| !it.starts_with("worker/") && !it.starts_with("agent/"));
-            worker::serve(seat.clone(), shelf.clone(), capacity()).await;
+            worker::serve(seat.clone(), storage.clone(), capacity()).await;
             continue;
         }
         let mut locator = Locator::new(seat.leads(), seat.connector(true));
         let successor = async {
             loop {
-                if !seat.shelf.holds_lease(&node_name(seat.host))
+                if !seat.storage.holds_lease(&node_name(seat.host))
                     && let Some(location) = locator
                         .locate(LocateRequest::default())
                         .await
@@ -138,7 +138,7 @@ pub(crate) async fn first_host(seat: Seat) {
         };
         let statuses = seat.plant.statuses().borrow().clone();
         step_down(
-            (&seat.shelf, &shelf),
+            (&seat.storage, &storage),
             (&statuses, &Policy::default(), Some(settings(seat.position))),
             &location,
         )

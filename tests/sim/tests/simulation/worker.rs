@@ -72,13 +72,13 @@ impl WorkerHost {
                 memory: Bytes::new(8 << 30),
                 gpus: 0,
             };
-            serve(seat, machine.shelf.clone(), capacity)
+            serve(seat, machine.storage.clone(), capacity)
         });
     }
 }
 
 /// Runs a worker. On the first host it ends when that is the agent again.
-pub(crate) async fn serve(seat: Seat, shelf: SimStateDir, capacity: Requests) {
+pub(crate) async fn serve(seat: Seat, storage: SimStateDir, capacity: Requests) {
     let name = node_name(seat.host);
     let first = Some(seat.position.host).filter(|it| *it != seat.host);
     let worker = Worker {
@@ -94,7 +94,7 @@ pub(crate) async fn serve(seat: Seat, shelf: SimStateDir, capacity: Requests) {
             .has_standbys
             .then(|| takeover::failover(&seat)),
         connector: seat.connector(true),
-        storage: Arc::new(shelf),
+        storage: Arc::new(storage),
         revoked: RevokedList::default(),
         driver: Arc::new(seat.plant.clone()),
     };

@@ -14,7 +14,7 @@ use std::{
 
 use anyhow::{Context, Result, bail, ensure};
 use serde_json::{Value, json};
-use weft_rig::command::{filter, said};
+use weft_rig::command::{filter, stdout_of};
 
 use crate::{build, host};
 
@@ -76,7 +76,7 @@ impl Destination {
             store: None,
         };
         let (registry, repository) = parts(name);
-        let own_login = said(
+        let own_login = stdout_of(
             destination
                 .skopeo("login")
                 .args(["--get-login", repository]),
@@ -126,12 +126,12 @@ impl Destination {
     fn check(&self) -> Result<()> {
         let (registry, repository) = parts(&self.name);
         // Without input, this succeeds only with a stored password that the registry accepts.
-        if said(self.skopeo("login").arg(repository)).is_ok() {
+        if stdout_of(self.skopeo("login").arg(repository)).is_ok() {
             return Ok(());
         }
         // The registry may be open, or the login an identity token.
         let location = format!("docker://{repository}");
-        if let Err(error) = said(self.skopeo("list-tags").arg(location))
+        if let Err(error) = stdout_of(self.skopeo("list-tags").arg(location))
             && is_refusal(&error.to_string())
         {
             bail!(

@@ -23,9 +23,9 @@ const SCALE_DOWN: Duration = Duration::from_secs(420);
 pub(super) fn show(bed: &Testbed) -> Result<()> {
     bed.report
         .step("four times the load on a service with autoscale");
-    let told = scale(bed);
+    let outcome = scale(bed);
     let line = format!("-n shop delete pod/{CLIENT} meshapplication/elastic --ignore-not-found");
-    told.and(bed.berlin.kubectl(&line).map(drop))
+    outcome.and(bed.berlin.kubectl(&line).map(drop))
 }
 
 fn scale(bed: &Testbed) -> Result<()> {

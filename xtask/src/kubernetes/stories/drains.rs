@@ -107,7 +107,7 @@ pub(super) fn of_paris(bed: &Testbed) -> Result<()> {
 pub(super) fn of_berlin(bed: &Testbed) -> Result<()> {
     let (drained, calling) = (&bed.berlin, &bed.paris);
     let goal = in_paris("drained", 0).replace(r#""fr""#, r#""de""#);
-    let told = show(bed, Sides { drained, calling }, &goal);
+    let outcome = show(bed, Sides { drained, calling }, &goal);
     bed.check(
         "every lead started at the first try on its new node",
         || {
@@ -118,7 +118,7 @@ pub(super) fn of_berlin(bed: &Testbed) -> Result<()> {
             Ok("")
         },
     );
-    told.and(bed.forward_leads_to("n1"))
+    outcome.and(bed.forward_leads_to("n1"))
 }
 
 fn show(bed: &Testbed, sides: Sides<'_>, goal: &str) -> Result<()> {
@@ -126,8 +126,8 @@ fn show(bed: &Testbed, sides: Sides<'_>, goal: &str) -> Result<()> {
         "every node of {} is drained and rebooted, under load",
         sides.drained.name()
     ));
-    let told = deploy(bed, sides, goal).and_then(|()| compare(bed, sides));
-    told.and(clean(bed, sides.drained))
+    let outcome = deploy(bed, sides, goal).and_then(|()| compare(bed, sides));
+    outcome.and(clean(bed, sides.drained))
 }
 
 fn deploy(bed: &Testbed, Sides { drained, calling }: Sides<'_>, goal: &str) -> Result<()> {

@@ -6,7 +6,7 @@ use std::{fs, process::Command};
 
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
-use weft_rig::command::said;
+use weft_rig::command::stdout_of;
 
 use super::refuses;
 use crate::{build, kubernetes::testbed::Testbed};
@@ -57,7 +57,7 @@ fn generate(bed: &Testbed) -> Result<Vec<Value>> {
         .current_dir(&agent.package_dir)
         .env("PROPTEST_CASES", GOALS.to_string())
         .env("WEFT_TEST_OBJECTS", &path);
-    said(&mut command)?;
+    stdout_of(&mut command)?;
     let lines = fs::read_to_string(&path)?;
     let objects = lines.lines().map(serde_json::from_str);
     Ok(objects.collect::<Result<_, _>>()?)

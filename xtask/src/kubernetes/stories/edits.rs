@@ -57,7 +57,7 @@ fn move_selector(bed: &Testbed) -> Result<()> {
         let clusters = bed.clusters().into_iter();
         clusters
             .map(|it| it.exec(CALLER, script))
-            .try_for_each(|said| says(&said?, wanted))
+            .try_for_each(|output| says(&output?, wanted))
     };
     bed.soon("blue answers in both clusters", || {
         in_both(&call(&vip), "blue")

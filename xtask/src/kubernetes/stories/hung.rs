@@ -23,9 +23,9 @@ const SERVER: &str = "bookinfo details & echo $! >/tmp/pid; wait";
 
 pub(super) fn show(bed: &Testbed) -> Result<()> {
     bed.report.step("a replica hangs, and its probe passes");
-    let told = hang(bed);
+    let outcome = hang(bed);
     let line = format!("-n shop delete pod/{CLIENT} meshapplication/hung --ignore-not-found");
-    told.and(bed.berlin.kubectl(&line).map(drop))
+    outcome.and(bed.berlin.kubectl(&line).map(drop))
 }
 
 fn hang(bed: &Testbed) -> Result<()> {
@@ -58,11 +58,11 @@ fn hang(bed: &Testbed) -> Result<()> {
     })?;
     before.stop()?;
     bed.check("the other two answer all requests", || {
-        let said = berlin.exec(
+        let output = berlin.exec(
             CLIENT,
             &format!("bookinfo client --count 30 --within 3 {url}"),
         )?;
-        LoadStats::all_answered(&said).map(|_| "")
+        LoadStats::all_answered(&output).map(|_| "")
     });
     Ok(())
 }

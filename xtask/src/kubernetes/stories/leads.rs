@@ -180,8 +180,8 @@ impl Story<'_> {
         load.stop()?;
         report.check("no call failed meanwhile", || load.none_failed());
         report.check("weft diagnose no longer names a majority", || {
-            let said = sites.shell("weft diagnose")?;
-            ensure!(!said.contains("holds a majority"), "{said}");
+            let output = sites.shell("weft diagnose")?;
+            ensure!(!output.contains("holds a majority"), "{output}");
             Ok("")
         });
         Ok(())
@@ -380,12 +380,12 @@ impl Story<'_> {
             pods::event(&lyon, "late", "NoLead")
         })?;
         self.up("berlin")?;
-        let said = self.follow("Loss of all leads")?;
+        let output = self.follow("Loss of all leads")?;
         sites
             .report
             .check("the backup restores the secrets too", || {
                 says(&sites.shell("weft secret list")?, "password")
-                    .context(said)
+                    .context(output)
                     .map(|()| "")
             });
         sites.soon("lyon reconnects, and the Service gets its VIP", || {

@@ -29,19 +29,19 @@ pub(super) fn address(bed: &Testbed, service: &str) -> Result<String> {
 
 /// Fails unless one request from a pod to a service of the sample application is answered.
 pub(super) fn once(cluster: &Cluster, pod: &str, url: &str) -> Result<()> {
-    let said = cluster.exec(pod, &format!("bookinfo client --count 1 --within 10 {url}"))?;
-    LoadStats::all_answered(&said)
+    let output = cluster.exec(pod, &format!("bookinfo client --count 1 --within 10 {url}"))?;
+    LoadStats::all_answered(&output)
         .map(drop)
         .context(url.to_owned())
 }
 
 /// Fails unless a service answers one request from a pod with any text, within a second.
 pub(super) fn once_text(cluster: &Cluster, pod: &str, url: &str) -> Result<()> {
-    let said = cluster.exec(
+    let output = cluster.exec(
         pod,
         &format!("bookinfo client --answers text --count 1 --within 1 {url}"),
     )?;
-    LoadStats::all_answered(&said).map(drop)
+    LoadStats::all_answered(&output).map(drop)
 }
 
 /// `bookinfo load` in a pod, in the background: it outlives the API server and containerd.

@@ -52,7 +52,7 @@ pub(super) fn show(bed: &Testbed) -> Result<()> {
     leads.upgrade(|it| it["leads"]["share"] = json!(["*"]))?;
     // The share of its join string would hold in place of that.
     bed.berlin.weft("cluster set paris --unset share", "")?;
-    let told = all(bed, &joined)
+    let outcome = all(bed, &joined)
         .and_then(|()| selector(bed, &joined))
         .and_then(|()| list(bed, &joined));
     joined.upgrade(|_| ())?;
@@ -61,7 +61,7 @@ pub(super) fn show(bed: &Testbed) -> Result<()> {
     ))?;
     bed.berlin.weft("cluster set paris --share shop", "")?;
     leads.upgrade(|_| ())?;
-    told
+    outcome
 }
 
 fn namespace(name: &str) -> Value {

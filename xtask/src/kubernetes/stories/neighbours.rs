@@ -64,14 +64,14 @@ pub(in crate::kubernetes) fn show(bed: &Testbed) -> Result<()> {
     load::under(bed, &[("shop/kubernetes/web", 5)], || {
         bed.follow("Upgrade").map(drop)
     })?;
-    let said = bed.shell(&format!(
+    let output = bed.shell(&format!(
         "exec 2>&1\n{}",
         bed.manual.borrow_mut().take("Uninstall")?
     ))?;
     if has_multus {
         bed.check(
             "the uninstall names the workloads that name its network",
-            || says(&said, "deployment/nginx").map(|()| ""),
+            || says(&output, "deployment/nginx").map(|()| ""),
         );
     }
     for (cluster, load) in bed.clusters().into_iter().zip(own) {

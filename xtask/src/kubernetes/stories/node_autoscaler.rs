@@ -169,7 +169,7 @@ pub(super) fn show(bed: &Testbed) -> Result<()> {
         (paris, &[budget][..]),
         (&bed.berlin, &[pods::attached("elastic-client", "n1")]),
     ];
-    let told = pods::with(&objects, || grow_and_shrink(bed, &mut scaler));
+    let outcome = pods::with(&objects, || grow_and_shrink(bed, &mut scaler));
     bed.berlin
         .kubectl("-n shop delete meshapplication elastic --ignore-not-found --timeout=2m")?;
     if scaler.removable_at.is_none() {
@@ -186,7 +186,7 @@ pub(super) fn show(bed: &Testbed) -> Result<()> {
         }
         Ok("")
     });
-    told
+    outcome
 }
 
 fn grow_and_shrink(bed: &Testbed, scaler: &mut StandIn<'_>) -> Result<()> {

@@ -81,8 +81,8 @@ fn states(bed: &Testbed) -> Result<String> {
 /// Dials the kubelet's port from a node. True if something answers within the time, if only by a refusal.
 fn is_answered(cluster: &Cluster, node: &str, address: &str, seconds: u32) -> Result<bool> {
     let dial = format!("timeout {seconds} bash -c ': </dev/tcp/{address}/{KUBELET_PORT}'");
-    let said = cluster.on(node, &format!("{dial} 2>&1 && echo connected || true"))?;
-    Ok(said.contains("connected") || said.contains("refused"))
+    let output = cluster.on(node, &format!("{dial} 2>&1 && echo connected || true"))?;
+    Ok(output.contains("connected") || output.contains("refused"))
 }
 
 fn is_isolated(from: &Cluster, to: &Cluster) -> Result<()> {

@@ -177,7 +177,7 @@ fn tell(bed: &Testbed) -> Result<()> {
     bed.soon("a caller's new label counts", || {
         reach(bed, &vip, ["80", "80", "81"])
     })?;
-    let is_told = |text: &str| {
+    let is_reported = |text: &str| {
         pods::event(paris, "guarded", text)?;
         says(
             &berlin
@@ -187,7 +187,7 @@ fn tell(bed: &Testbed) -> Result<()> {
         )
     };
     bed.soon("an event and diagnose say who can call", || {
-        is_told("shop with run=front on port 80/TCP")
+        is_reported("shop with run=front on port 80/TCP")
     })?;
     let mut fresh = pods::attached("front", "n2");
     fresh["metadata"]["name"] = json!("fresh");
@@ -213,7 +213,7 @@ fn tell(bed: &Testbed) -> Result<()> {
     paris.helm(&format!("{UPGRADE} networkPolicies=warn"))?;
     let seen = bed.soon("warn admits all, and says so", || {
         reach(bed, &vip, [all; 3])?;
-        is_told("NetworkPolicy guard does not apply")
+        is_reported("NetworkPolicy guard does not apply")
     });
     paris.helm("rollback weft -n weft-system --wait")?;
     load.stop()?;

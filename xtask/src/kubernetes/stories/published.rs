@@ -84,13 +84,13 @@ pub(super) fn show(bed: &Testbed) -> Result<()> {
         let script = format!(
             "{lead} exec weft-lead-0 -- weft port-forward --address 0.0.0.0 {SERVICE} 18080:far >/dev/null 2>&1 & echo $!"
         );
-        let forwarder = bed.shell(&script)?;
+        let pid = bed.shell(&script)?;
         let pod = berlin.get("pod weft-lead-0 -n weft-system")?;
         let address = format!("{}:18080", pod["status"]["podIP"].as_str().unwrap_or_default());
         let page = wait(PATIENCE, || {
             says(&berlin.on(NODES[0], &fetch(&address))?, PAGE)
         });
-        bed.shell(&format!("kill {}", forwarder.trim()))?;
+        bed.shell(&format!("kill {}", pid.trim()))?;
         page.map(|_| "")
     });
     bed.check("a node port that is taken fails the wait", || {

@@ -166,15 +166,15 @@ fn cni(bed: &Testbed) -> Result<()> {
         ),
     ] {
         bed.check(&format!("{name} passes ADD, CHECK and DEL"), || {
-            let said = run(file, &config, &script)?;
-            says(&said, "10.16.0.0/12 via")?;
-            let result = serde_json::Deserializer::from_str(&said)
+            let output = run(file, &config, &script)?;
+            says(&output, "10.16.0.0/12 via")?;
+            let result = serde_json::Deserializer::from_str(&output)
                 .into_iter::<Value>()
                 .next()
                 .transpose()?;
             ensure!(
                 config != delegate || result.as_ref().map(shape) == Some(shape(&documented)),
-                "the page shows another result than {said}"
+                "the page shows another result than {output}"
             );
             Ok("")
         });

@@ -115,7 +115,7 @@ fn as_cri_dockerd(cluster: &Cluster) -> Result<&'static str> {
         /opt/cni/bin/weft-cni <<<"$config"; ip -n docker link show net1
         cat /var/lib/weft/node/attachments.json
         CNI_COMMAND=DEL /opt/cni/bin/weft-cni <<<"$config""#;
-    let (said, pod) = (cluster.on("n1", script)?, cluster.get("pod docker")?);
+    let (output, pod) = (cluster.on("n1", script)?, cluster.get("pod docker")?);
     let uid = text(&pod["metadata"], "uid");
-    says(&said.replacen(uid, "", 1), uid).map(|()| "")
+    says(&output.replacen(uid, "", 1), uid).map(|()| "")
 }

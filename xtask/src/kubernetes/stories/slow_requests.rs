@@ -31,10 +31,10 @@ pub(super) fn in_paris(name: &str, delay_ms: u32) -> String {
 pub(super) fn show(bed: &Testbed) -> Result<()> {
     bed.report
         .step("a rollout and an eviction, under slow requests");
-    let told = replace_pods(bed);
+    let outcome = replace_pods(bed);
     let line =
         format!("-n shop delete meshapplication/slow pod/{CLIENT} --ignore-not-found --timeout=2m");
-    told.and(bed.berlin.kubectl(&line).map(drop))
+    outcome.and(bed.berlin.kubectl(&line).map(drop))
 }
 
 fn replace_pods(bed: &Testbed) -> Result<()> {

@@ -10,9 +10,9 @@ const REPLICAS: usize = 10;
 
 pub(super) fn show(bed: &Testbed) -> Result<()> {
     bed.report.step("an update of ten replicas");
-    let told = update(bed);
+    let outcome = update(bed);
     let line = "-n shop delete meshapplication ten --ignore-not-found --timeout=2m";
-    told.and(bed.berlin.kubectl(line).map(drop))
+    outcome.and(bed.berlin.kubectl(line).map(drop))
 }
 
 fn update(bed: &Testbed) -> Result<()> {

@@ -79,7 +79,7 @@ pub(in crate::software) fn show(stage: Stage<'_>, bank: &Bank<'_>) -> Result<()>
     };
     let restore = |options: &str| {
         bank.run(&format!("volume restore {DB} --timeout 5m {options}"))
-            .and_then(|said| bank.tell("amcheck").map(|_| said.trim().to_owned()))
+            .and_then(|output| bank.tell("amcheck").map(|_| output.trim().to_owned()))
     };
     bank.open("fog", 3, "checkpoints")?;
     bank.apply(&backup)?;

@@ -41,8 +41,8 @@ fn gives_reason(stage: Stage<'_>, app: &App<'_>, word: &str) -> Result<()> {
     app.submit()?;
     eventually("it has a reason", || {
         let explained = stage.mesh.attempt(&["explain", &app.service("nginx")])?;
-        let said = format!("{} {}", json!(app.bindings("nginx")?), explained.stdout);
-        ensure!(said.contains(word), "{said}");
+        let output = format!("{} {}", json!(app.bindings("nginx")?), explained.stdout);
+        ensure!(output.contains(word), "{output}");
         Ok(())
     })?;
     app.is_not_ready("nginx")

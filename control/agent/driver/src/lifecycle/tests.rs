@@ -172,7 +172,7 @@ fn a_stop_ends_politely_then_by_force_and_a_shorter_grace_wins() {
 }
 
 #[test]
-fn what_a_process_left_has_the_grace_before_the_next_one_starts() {
+fn leftover_children_have_the_grace_before_the_next_process_starts() {
     let now = Instant::now();
     let mut lifecycle = running(now).with_probes(Plan::default(), GRACE * 2);
     lifecycle.on(Event::Ended("exited with 1".into()), now);

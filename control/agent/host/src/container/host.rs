@@ -18,7 +18,7 @@ use super::{
     cdi::{ContainerEdits, Inventory},
     lab,
     rootfs::check_overlay,
-    uploads::Wishes,
+    uploads::AwaitedUploads,
 };
 use crate::{
     config::LocalConfig,
@@ -38,7 +38,7 @@ pub(crate) struct ContainerHost {
     pub(crate) store: Store,
     pub(crate) settings: Settings,
     pub(crate) apparmor: AppArmor,
-    pub(super) wishes: Wishes,
+    pub(super) awaited_uploads: AwaitedUploads,
     data: PathBuf,
     configured_runtime: Option<PathBuf>,
     /// The runtime, or the reason why this machine takes no images.
@@ -65,7 +65,7 @@ impl ContainerHost {
             store: lab::open_store(data).map_err(io::Error::other)?,
             settings: config.images.clone(),
             apparmor: AppArmor::new(Path::new("/")),
-            wishes: Wishes::default(),
+            awaited_uploads: AwaitedUploads::default(),
             data: data.to_owned(),
             configured_runtime: config.runtime.clone(),
             runtime: Mutex::new(Err(String::new())),

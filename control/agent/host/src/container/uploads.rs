@@ -15,16 +15,16 @@ use weft_image::{Error, ErrorKind, Image, Upload, UploadKind, format_size};
 
 use super::host::ContainerHost;
 
-/// The time after which a wish ends unless it is repeated, and after which the leads count as lacking the upload.
-const WISH_TIME: Duration = Duration::from_secs(30);
+/// The time after which the wait for an upload ends unless it is repeated, and after which the leads count as lacking the upload.
+const AWAIT_TIMEOUT: Duration = Duration::from_secs(30);
 /// Each change of the progress becomes an entry of the leads' log.
 const PROGRESS_STEPS: u64 = 10;
 
 #[derive(Debug, Default)]
-pub(crate) struct Wishes(Mutex<BTreeMap<Upload, Wish>>);
+pub(crate) struct AwaitedUploads(Mutex<BTreeMap<Upload, AwaitedUpload>>);
 
 #[derive(Debug)]
-struct Wish {
+struct AwaitedUpload {
     kind: UploadKind,
     since: Instant,
     repeated: Instant,
@@ -33,8 +33,8 @@ struct Wish {
     error: Option<Error>,
 }
 
-impl Wishes {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<Upload, Wish>> {
+impl AwaitedUploads {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<Upload, AwaitedUpload>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -74,22 +74,22 @@ impl ContainerHost {
             }
             return Ok(Arrival::Stored(Box::new(image)));
         }
-        let (now, mut wishes) = (Instant::now(), self.wishes.lock());
-        wishes.retain(|_, it| it.progress.is_some() || now < it.repeated + WISH_TIME);
-        let new = || Wish {
+        let (now, mut awaited_uploads) = (Instant::now(), self.awaited_uploads.lock());
+        awaited_uploads.retain(|_, it| it.progress.is_some() || now < it.repeated + AWAIT_TIMEOUT);
+        let new = || AwaitedUpload {
             kind,
             since: now,
             repeated: now,
             progress: None,
             error: None,
         };
-        let wish = wishes.entry(upload.clone()).or_insert_with(new);
-        wish.repeated = now;
+        let awaited = awaited_uploads.entry(upload.clone()).or_insert_with(new);
+        awaited.repeated = now;
         let (what, way_out) = match kind {
             UploadKind::Folder => ("folder", "run weft apply again"),
             UploadKind::Image => ("image", "apply or push it again"),
         };
-        Ok(match (wish.progress, &wish.error) {
+        Ok(match (awaited.progress, &awaited.error) {
             (Some((done, all)), _) => {
                 let done = done - done % all.div_ceil(PROGRESS_STEPS).max(1);
                 Arrival::Awaited(format!(
@@ -102,7 +102,7 @@ impl ContainerHost {
             (None, Some(error)) => {
                 Arrival::Overdue(format!("failed to receive its {what}: {error}"))
             }
-            (None, None) if now < wish.since + WISH_TIME => {
+            (None, None) if now < awaited.since + AWAIT_TIMEOUT => {
                 Arrival::Awaited(format!("waiting for its {what} from the leads"))
             }
             (None, None) => Arrival::Overdue(format!(
@@ -125,19 +125,19 @@ impl ContainerHost {
         };
         let _ = to.send(Frame::Taken).await;
         let runtime = Handle::current();
-        // It ends the wish even if the call is dropped, which closes `from`.
+        // It ends the wait even if the call is dropped, which closes `from`.
         let stored = spawn_blocking(move || {
-            let kind = match self.wishes.lock().get_mut(&upload) {
-                Some(wish) if wish.progress.is_none() => {
-                    wish.progress = Some((0, offer.bytes));
-                    wish.kind
+            let kind = match self.awaited_uploads.lock().get_mut(&upload) {
+                Some(awaited) if awaited.progress.is_none() => {
+                    awaited.progress = Some((0, offer.bytes));
+                    awaited.kind
                 }
                 _ => return Ok(()),
             };
             let _ = to.blocking_send(Frame::Output(Bytes::new()));
             let arrived = |bytes| {
                 if let Some((done, _)) = self
-                    .wishes
+                    .awaited_uploads
                     .lock()
                     .get_mut(&upload)
                     .and_then(|it| it.progress.as_mut())
@@ -153,12 +153,12 @@ impl ContainerHost {
             let input = Counted(input, arrived);
             let stored = (self.store.make_room(offer.bytes, &self.settings))
                 .and_then(|()| self.store.receive(&upload, kind, input, &self.settings));
-            let mut wishes = self.wishes.lock();
-            match (&stored, wishes.get_mut(&upload)) {
-                (Err(error), Some(wish)) => {
-                    (wish.progress, wish.error) = (None, Some(error.clone()))
+            let mut awaited_uploads = self.awaited_uploads.lock();
+            match (&stored, awaited_uploads.get_mut(&upload)) {
+                (Err(error), Some(awaited)) => {
+                    (awaited.progress, awaited.error) = (None, Some(error.clone()))
                 }
-                _ => _ = wishes.remove(&upload),
+                _ => _ = awaited_uploads.remove(&upload),
             }
             stored
         });

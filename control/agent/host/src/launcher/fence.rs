@@ -487,7 +487,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_command_left_has_the_grace_whatever_becomes_of_the_lease() {
+    fn leftover_children_have_the_grace_whatever_becomes_of_the_lease() {
         let mut deadline = FenceDeadline::new(at(60), GRACE);
         deadline.end(at(12));
         let by = at(12) + GRACE;

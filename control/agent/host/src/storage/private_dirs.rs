@@ -488,7 +488,7 @@ mod tests {
     }
 
     #[test]
-    fn what_packages_expect_below_run_is_read_from_their_lines() {
+    fn directories_that_packages_expect_below_run_are_read_from_their_lines() {
         let dir_at = |path: &str, mode, user: &str, group: &str| {
             Some(TmpfilesDir {
                 path: path.into(),

@@ -206,7 +206,7 @@ fn a_stop_begins_with_the_signal_of_the_goal_file() {
 
 #[test]
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
-fn what_a_process_left_ends_politely_before_the_next_one_starts() {
+fn leftover_children_end_politely_before_the_next_process_starts() {
     let site = Site::new();
     let driver = site.open();
     let server = SLOW.replace("echo up;", "echo up; touch up;");

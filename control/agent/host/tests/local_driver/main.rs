@@ -385,7 +385,7 @@ fn a_running_instance_finds_the_newest_addresses_and_its_next_process_has_the_ne
     let site = Site::new();
     let mut driver = site.open();
     let script = format!("echo store is at $STORE; {SERVER}");
-    let told = |names: &[&str], store: &str| {
+    let run_with = |names: &[&str], store: &str| {
         let mut run = shell(&script);
         let line = |name: &&str| HostLine {
             address: store.parse().unwrap(),
@@ -395,7 +395,7 @@ fn a_running_instance_finds_the_newest_addresses_and_its_next_process_has_the_ne
         run.env.insert("STORE".to_owned(), store.to_owned());
         run
     };
-    bring_up(&driver, &id(1), &told(&["store"], "10.24.0.7"));
+    bring_up(&driver, &id(1), &run_with(&["store"], "10.24.0.7"));
     let pid = site.pid(&id(1));
     let hosts = || fs::read_to_string(format!("/proc/{pid}/root/etc/hosts")).unwrap();
     assert!(hosts().ends_with("10.24.0.7 store\n"), "{}", hosts());
@@ -404,7 +404,7 @@ fn a_running_instance_finds_the_newest_addresses_and_its_next_process_has_the_ne
         (&["store", "balanced.store"][..], "10.24.0.8"),
         (&["s"][..], "10.24.0.9"),
     ] {
-        driver.run(&id(1), "edge-1", &told(names, store));
+        driver.run(&id(1), "edge-1", &run_with(names, store));
         let lines: String = names
             .iter()
             .map(|name| format!("{store} {name}\n"))
@@ -422,11 +422,11 @@ fn a_running_instance_finds_the_newest_addresses_and_its_next_process_has_the_ne
     wait_for("its next life", || status(&driver, &id(1)).life == 2);
     wait_for_state(&driver, &id(1), State::Serving);
     let log = site.log(&id(1));
-    let said: Vec<_> = log
+    let printed: Vec<_> = log
         .lines()
         .filter(|line| line.starts_with("store is"))
         .collect();
-    assert_eq!(said, ["store is at 10.24.0.7", "store is at 10.24.0.9"]);
+    assert_eq!(printed, ["store is at 10.24.0.7", "store is at 10.24.0.9"]);
 }
 
 #[test]
@@ -502,7 +502,7 @@ fn a_new_driver_adopts_what_runs_without_a_gap() {
 
 #[test]
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
-fn what_died_while_nobody_looked_is_cleaned_up_and_may_start_afresh() {
+fn an_instance_that_died_unobserved_is_cleaned_up_and_may_start_afresh() {
     let site = Site::new();
     let first = site.open();
     bring_up(&first, &id(1), &shell(SERVER));
@@ -527,7 +527,7 @@ fn what_died_while_nobody_looked_is_cleaned_up_and_may_start_afresh() {
 
 #[test]
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
-fn what_cannot_run_here_is_refused_and_leaves_nothing() {
+fn an_instance_that_cannot_run_here_is_refused_and_leaves_nothing() {
     let site = Site::new();
     let driver = site.open();
     let missing = Run {
@@ -641,15 +641,15 @@ fn a_plugin_that_is_not_there_is_refused_by_its_path() {
     ));
 }
 
-/// Runs a call with `said` as input; returns its frames by kind, and its outcome.
+/// Runs a call with `input`; returns its frames by kind, and its outcome.
 fn call(
-    said: &[Frame],
+    input: &[Frame],
     begin: impl FnOnce(CallChannels) -> CallFuture,
 ) -> (Vec<Frame>, Result<i32, String>) {
     let runtime = Runtime::new().unwrap();
     let (to_it, from) = mpsc::channel(16);
     let (to, mut heard) = mpsc::channel(16);
-    for frame in said {
+    for frame in input {
         to_it.try_send(frame.clone()).unwrap();
     }
     let _guard = runtime.enter();
@@ -670,7 +670,7 @@ fn call(
 
 #[test]
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
-fn what_an_instance_writes_is_shown_and_commands_run_inside_it() {
+fn an_instances_output_is_shown_and_commands_run_inside_it() {
     let site = Site::new();
     let driver = site.open();
     let inside = driver.inside().unwrap();
@@ -692,9 +692,9 @@ fn what_an_instance_writes_is_shown_and_commands_run_inside_it() {
         command: ["sh", "-c", script].map(str::to_owned).to_vec(),
         ..ExecQuery::default()
     };
-    let said = [Frame::Input("mine".into()), Frame::InputEnds];
+    let input = [Frame::Input("mine".into()), Frame::InputEnds];
     let script = "cat; stat -L -c %i /proc/self/ns/net; echo $WEFT_NODE; cat /etc/hosts; exit 7";
-    let (frames, ended) = call(&said, |ends| inside.exec(&id(1), exec(script), ends));
+    let (frames, ended) = call(&input, |ends| inside.exec(&id(1), exec(script), ends));
     assert_eq!(ended, Ok(7));
     let Some(Frame::Output(text)) = frames.get(1) else {
         panic!("{frames:?}");

@@ -16,7 +16,7 @@ pub(super) fn printing(script: &str) -> Run {
 
 #[test]
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
-fn what_an_instance_keeps_in_temporary_places_is_its_own_and_ends_with_it() {
+fn an_instances_temporary_files_are_its_own_and_end_with_it() {
     let site = Site::new();
     let driver = site.open();
     let name = format!("weft-{}", std::process::id());
@@ -61,7 +61,7 @@ fn what_an_instance_keeps_in_temporary_places_is_its_own_and_ends_with_it() {
 
 #[test]
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
-fn what_the_command_names_below_tmp_and_all_else_is_the_hosts() {
+fn a_path_that_the_command_names_below_tmp_and_all_other_paths_are_the_hosts() {
     let site = Site::new();
     let driver = site.open();
     let shared = tempfile::tempdir_in("/tmp").unwrap();
@@ -358,7 +358,7 @@ fn an_instance_has_the_user_the_directory_the_volumes_and_the_files_that_it_asks
 
 #[test]
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
-fn what_a_machine_has_not_is_refused_with_the_field_and_the_way_out() {
+fn a_feature_that_the_machine_lacks_is_refused_with_the_field_and_the_remedy() {
     let site = Site::new();
     let driver = site.open();
     lease(&site);

@@ -12,9 +12,9 @@ use k8s_openapi::{api::core::v1::Namespace, apimachinery::pkg::apis::meta::v1::O
 
 use crate::{
     api::writes::{Kind, Object},
-    fleet::INSTANCE,
     manifest::{ADDITIONS, ATTACH, VERSION},
     metadata::annotation,
+    pod_plan::INSTANCE,
 };
 
 /// On a Service: it is exported, with a VIP for each of these policies.

@@ -30,11 +30,11 @@ use super::{
     room::{NodeRoom, PodUsage},
 };
 use crate::{
-    fleet::{self, INSTANCE, InstanceKey},
     manifest::{
         Additions, INSTANCES, OLDER_VERSION_OF, TEMPLATE_HASH, VERSION, forwarder::TARGETS,
     },
     metadata::{annotation, service},
+    pod_plan::{self, INSTANCE, InstanceKey},
 };
 
 /// Lower costs go first when a ReplicaSet ends pods; 0 where it is not set.
@@ -120,7 +120,7 @@ pub(crate) struct CachedPod {
     pub(crate) additions: Option<Additions>,
     pub(crate) is_unschedulable: bool,
     /// Set if it belongs to a Weft service.
-    pub(crate) own: Option<(ServiceName, fleet::Pod)>,
+    pub(crate) own: Option<(ServiceName, pod_plan::Pod)>,
     /// Its container's restart count.
     pub(crate) restarts: u64,
     /// Its addresses in the cluster's network; only for Weft's own.
@@ -167,7 +167,7 @@ pub(crate) fn pod(pod: &Pod) -> (String, CachedPod) {
     let own = service(&pod.metadata).map(|service| {
         let (state, reason) = standing(pod);
         let reason = containers::attributed(pod, reason);
-        let owned = fleet::Pod {
+        let owned = pod_plan::Pod {
             name: pod.metadata.name.clone().unwrap_or_default(),
             node: node.clone(),
             version: annotation(&pod.metadata, VERSION)

@@ -56,7 +56,7 @@ const SERVICE_NAME: &str = "kubernetes.io/service-name";
 pub(crate) struct CachedService {
     object: Object,
     created_s: i64,
-    wish: Option<Export>,
+    annotated_export: Option<Export>,
     mistake: Option<String>,
     /// The callers that it allows if only a ServiceExport asks for it, and the mistake in those annotations.
     callers: (Export, Option<String>),
@@ -109,14 +109,15 @@ pub(crate) fn service(service: &Service) -> (String, CachedService) {
     let (metadata, spec) = (&service.metadata, service.spec.clone().unwrap_or_default());
     let mut vips = metadata.annotations.clone().unwrap_or_default();
     vips.retain(|key, _| key.starts_with(VIP));
-    let (wish, mistake) = annotations::export(metadata, spec::policies(&spec).collect());
+    let (annotated_export, mistake) =
+        annotations::export(metadata, spec::policies(&spec).collect());
     let seen = CachedService {
         object: Object::of(Kind::Service, metadata),
         created_s: metadata
             .creation_timestamp
             .as_ref()
             .map_or(0, |it| it.0.as_second()),
-        wish,
+        annotated_export,
         // Weft's own Services have annotations that users may not write.
         mistake: mistake.filter(|_| !is_ours(metadata)),
         callers: annotations::callers(metadata),
@@ -141,25 +142,25 @@ pub(crate) fn service(service: &Service) -> (String, CachedService) {
     (seen.object.key(), seen)
 }
 
-fn port(said: &ServicePort) -> Option<(String, Port)> {
-    let name = said.name.clone().unwrap_or_default();
+fn port(service_port: &ServicePort) -> Option<(String, Port)> {
+    let name = service_port.name.clone().unwrap_or_default();
     let port = Port {
         name: name
             .parse()
-            .or_else(|_| said.port.to_string().parse())
+            .or_else(|_| service_port.port.to_string().parse())
             .ok()?,
-        protocol: match said.protocol.as_deref() {
+        protocol: match service_port.protocol.as_deref() {
             None | Some("TCP") => Protocol::Tcp,
             Some("UDP") => Protocol::Udp,
             Some(_) => return None,
         },
-        port: said.port.try_into().ok()?,
-        target_port: match said.target_port {
+        port: service_port.port.try_into().ok()?,
+        target_port: match service_port.target_port {
             Some(IntOrString::Int(number)) => number.try_into().ok()?,
-            _ => said.port.try_into().ok()?,
+            _ => service_port.port.try_into().ok()?,
         },
         // kube-proxy, too, moves the UDP flows of a pod that is no longer ready.
-        follow: said.protocol.as_deref() == Some("UDP"),
+        follow: service_port.protocol.as_deref() == Some("UDP"),
     };
     Some((name, port))
 }
@@ -232,7 +233,8 @@ impl Services {
     /// The Services that ask for an export by their annotation.
     pub(crate) fn annotated(&self) -> impl Iterator<Item = &Object> {
         let all = self.services.known.values();
-        all.filter(|it| it.wish.is_some()).map(|it| &it.object)
+        all.filter(|it| it.annotated_export.is_some())
+            .map(|it| &it.object)
     }
 
     /// The namespaces whose pods may call a VIP that this cluster exports or names.
@@ -285,7 +287,9 @@ impl Services {
             .known
             .iter()
             .map(|(key, it)| (it, self.requests.get(key)))
-            .filter(|(it, request)| it.wish.is_some() || it.mistake.is_some() || request.is_some())
+            .filter(|(it, request)| {
+                it.annotated_export.is_some() || it.mistake.is_some() || request.is_some()
+            })
             .collect();
         asking.sort_by_key(|(it, request)| {
             let since = request.map_or(it.created_s, |it| it.created_s);
@@ -426,11 +430,15 @@ impl CachedService {
     /// The export that its annotations and its ServiceExport ask for, without ports and pods.
     fn wanted(&self, request: Option<&ServiceExport>) -> Option<Export> {
         let Some(request) = request else {
-            return self.wish.clone();
+            return self.annotated_export.clone();
         };
-        let mut export = self.wish.as_ref().unwrap_or(&self.callers.0).clone();
+        let mut export = self
+            .annotated_export
+            .as_ref()
+            .unwrap_or(&self.callers.0)
+            .clone();
         // A misspelt annotation must stay without policies, to keep its VIPs; the lead adds this one.
-        if self.wish.is_none() || !export.policies.is_empty() {
+        if self.annotated_export.is_none() || !export.policies.is_empty() {
             export.policies.insert(request.policy());
         }
         export.multicluster = Some(Box::new(request.clone()));

@@ -78,14 +78,14 @@ pub(crate) struct CachedGoal {
 }
 
 /// A MeshApplication by `NAMESPACE/NAME`.
-pub(crate) fn goal(said: &DynamicObject, deletion: Deletion) -> (String, CachedGoal) {
-    let metadata = &said.metadata;
+pub(crate) fn goal(resource: &DynamicObject, deletion: Deletion) -> (String, CachedGoal) {
+    let metadata = &resource.metadata;
     let object = Object::of(Kind::MeshApplication, metadata);
     let generation = metadata.generation.unwrap_or(0);
     let is_deleted = metadata.deletion_timestamp.is_some();
     let goal = object.key().parse().map(|name| {
         let stays = !is_deleted || deletion == Deletion::Unknown;
-        let document = stays.then(|| crd::document(&name, &said.data["spec"]));
+        let document = stays.then(|| crd::document(&name, &resource.data["spec"]));
         (
             name,
             Goal {
@@ -106,7 +106,7 @@ pub(crate) fn goal(said: &DynamicObject, deletion: Deletion) -> (String, CachedG
         is_abandoned: annotation(metadata, ABANDON) == Some("true"),
         deletion: is_deleted.then_some(deletion),
         goal: goal.map_err(|error| format!("metadata.name: {error}")),
-        status: Status::deserialize(&said.data["status"]).unwrap_or_default(),
+        status: Status::deserialize(&resource.data["status"]).unwrap_or_default(),
     };
     (seen.object.key(), seen)
 }

@@ -58,8 +58,8 @@ struct CachedObject {
 
 impl CachedObject {
     /// The object by `NAMESPACE/NAME`.
-    fn read(kind: Kind, said: &DynamicObject) -> (String, Self) {
-        let metadata = &said.metadata;
+    fn read(kind: Kind, resource: &DynamicObject) -> (String, Self) {
+        let metadata = &resource.metadata;
         let managers = metadata.managed_fields.iter().flatten();
         let managers = managers.filter(|it| it.subresource.as_deref() == Some("status"));
         let created = metadata.creation_timestamp.as_ref();
@@ -70,7 +70,7 @@ impl CachedObject {
             labels: metadata.labels.clone().unwrap_or_default(),
             annotations: metadata.annotations.clone().unwrap_or_default(),
             status_managers: managers.filter_map(|it| it.manager.clone()).collect(),
-            data: said.data.clone(),
+            data: resource.data.clone(),
         };
         (cached.object.key(), cached)
     }

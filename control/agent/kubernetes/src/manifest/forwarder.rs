@@ -86,8 +86,8 @@ mod tests {
 
     use super::*;
     use crate::{
-        fleet::{self, Order, Pod, Step},
         manifest::{Attach, Profile, tests::run},
+        pod_plan::{self, Order, Pod, Step},
     };
 
     #[test]
@@ -114,18 +114,18 @@ mod tests {
             instance: Some((0, 1)),
             replica_set: Some("front".to_owned()),
             targets: old.targets,
-            ..fleet::tests::pod(0)
+            ..pod_plan::tests::pod(0)
         };
         let spare = Pod {
             version: new.version.clone(),
-            ..fleet::tests::pod(1)
+            ..pod_plan::tests::pod(1)
         };
         let pods = [pod, spare];
         let wanted = pods.clone().map(|it| Step::Retarget {
             pod: it.name,
             targets: new.targets.clone().unwrap(),
         });
-        let plan = fleet::plan(&service, &[((0, 1), Order::Run(new))].into(), &pods, None);
+        let plan = pod_plan::plan(&service, &[((0, 1), Order::Run(new))].into(), &pods, None);
         assert!(wanted.iter().all(|it| plan.steps.contains(it)), "{plan:?}");
     }
 }

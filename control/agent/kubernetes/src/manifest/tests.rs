@@ -191,7 +191,7 @@ fn a_user_other_than_root_reads_its_secrets_and_runs_its_files() {
 }
 
 #[test]
-fn what_a_pod_cannot_be_is_refused_by_its_field() {
+fn a_setting_that_no_pod_can_have_is_refused_by_its_field() {
     type Change = fn(&mut Run);
     let cases: [(&str, Change); 6] = [
         ("image:", |run| run.image = None),
@@ -292,7 +292,7 @@ fn a_containers_fields_become_the_pods_and_its_login_a_secret_of_its_own() {
 
 #[test]
 fn a_digest_is_used_unless_it_would_replace_pods_or_no_registry_knows_it() {
-    use super::super::fleet::{Order, choose};
+    use super::super::pod_plan::{Order, choose};
     let digest = format!("sha256:{}", "a".repeat(64));
     let mut run = run();
     let before = of(&run).unwrap();

@@ -21,8 +21,8 @@ use weft_identity::fingerprint;
 
 use super::{
     super::manifest::{labels, object_name},
-    forwarders::Forwarders,
     probe::Probe,
+    relay_pods::RelayPods,
 };
 use crate::{
     api::{
@@ -184,14 +184,14 @@ impl PortGroup<'_> {
     }
 
     /// One slice for each family that both the Service and the endpoints have.
-    fn slices(&self, known: &CachedService, forwarders: &Forwarders) -> Vec<(CachedSlice, Value)> {
-        let all = forwarders.endpoints(self.ports[0]);
+    fn slices(&self, known: &CachedService, relay_pods: &RelayPods) -> Vec<(CachedSlice, Value)> {
+        let all = relay_pods.endpoints(self.ports[0]);
         let slice = |name: &String| {
             let own = all.iter().filter(|(ip, _)| family(*ip) == name);
             let ports = self
                 .ports
                 .iter()
-                .filter_map(|it| Some((port_name(it), forwarders.target(it)?)));
+                .filter_map(|it| Some((port_name(it), relay_pods.target(it)?)));
             let wanted = CachedSlice {
                 object: Object {
                     kind: Kind::EndpointSlice,
@@ -229,7 +229,7 @@ impl PortGroup<'_> {
 pub(super) struct PortObjects {
     pub(super) services: Mirror<CachedService>,
     pub(super) slices: Mirror<CachedSlice>,
-    pub(super) forwarders: Forwarders,
+    pub(super) relay_pods: RelayPods,
     pub(super) probes: BTreeMap<Probe, Result<(), String>>,
     /// By `NAMESPACE/NAME`.
     errors: BTreeMap<String, String>,
@@ -237,7 +237,7 @@ pub(super) struct PortObjects {
 
 impl PortObjects {
     pub(super) fn is_complete(&self) -> bool {
-        self.services.is_complete && self.slices.is_complete && self.forwarders.pods.is_complete
+        self.services.is_complete && self.slices.is_complete && self.relay_pods.pods.is_complete
     }
 
     /// `None` for UDP, and without a node port.
@@ -245,7 +245,7 @@ impl PortObjects {
         let node_port = u16::try_from(*known.ports.get(&port_name(port))?).ok()?;
         (port.protocol == Protocol::Tcp && node_port != 0).then(|| Probe {
             node_port,
-            is_forwarded: self.forwarders.is_active(),
+            is_forwarded: self.relay_pods.is_active(),
         })
     }
 
@@ -302,7 +302,7 @@ impl PortObjects {
                 writes.push(group.object.write(Op::Apply(group.service())));
             }
             let Some(known) = known else { continue };
-            for (slice, manifest) in group.slices(known, &self.forwarders) {
+            for (slice, manifest) in group.slices(known, &self.relay_pods) {
                 kept.insert(slice.object.key());
                 let have = self.slices.known.get(&slice.object.key());
                 if have
@@ -402,7 +402,7 @@ impl PortObjects {
         let Some(known) = known.filter(|it| group.is_served(port, it)) else {
             return refusal(&group.object);
         };
-        let slices = group.slices(known, &self.forwarders);
+        let slices = group.slices(known, &self.relay_pods);
         if slices.is_empty() {
             let error = "the cluster's Services have only IPv4, and the service is reached there by IPv6 alone: see weft get clusters and weft get bindings";
             return Some(Err(error.to_owned()));

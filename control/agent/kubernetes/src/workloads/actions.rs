@@ -36,9 +36,9 @@ use crate::{
         writes::{Kind, Object, Writer},
     },
     cluster::{namespaces::OpenNamespaces, observed::DELETION_COST},
-    fleet::{INSTANCE, Rollout, Step},
     manifest::{INSTANCES, MANAGER, Manifest, VERSION, forwarder::TARGETS, object_name},
     metadata,
+    pod_plan::{INSTANCE, Rollout, Step},
 };
 
 /// Time before a name owned by someone else is checked again.
@@ -455,10 +455,10 @@ mod tests {
         });
         let orders = [(
             (0, 1),
-            crate::fleet::Order::Run(crate::fleet::tests::manifest(1)),
+            crate::pod_plan::Order::Run(crate::pod_plan::tests::manifest(1)),
         )]
         .into();
-        let plan = crate::fleet::plan(&service, &orders, &[], None);
+        let plan = crate::pod_plan::plan(&service, &orders, &[], None);
         let actions = Actions::new(client, watch::Sender::default().subscribe());
         actions.carry_out(&service, &plan.steps).await.unwrap();
         assert_eq!(
@@ -470,14 +470,14 @@ mod tests {
     #[test]
     fn only_a_missing_permission_points_to_the_chart() {
         let service = "shop/web/front".parse().unwrap();
-        let said = |message: &str| {
+        let explained = |message: &str| {
             let status = kube::core::Status::failure(message, "Forbidden").with_code(403);
             judge(&service, &Error::Api(Box::new(status))).to_string()
         };
         let denied = r#"User "a" cannot get resource "deployments" in API group "apps""#;
-        assert!(said(denied).ends_with("value namespaces"));
+        assert!(explained(denied).ends_with("value namespaces"));
         let quota = "exceeded quota: team, requested: count/deployments.apps=1";
-        assert_eq!(said(quota), quota);
+        assert_eq!(explained(quota), quota);
     }
 
     #[test]
@@ -494,20 +494,20 @@ mod tests {
     }
 
     #[test]
-    fn what_the_api_server_refuses_goes_elsewhere_and_what_it_cannot_do_now_waits() {
+    fn an_instance_goes_elsewhere_after_a_denial_and_waits_after_a_passing_failure() {
         let service = "shop/web/front".parse().unwrap();
-        let said = |code| {
+        let failure_of = |code| {
             let status = kube::core::Status::failure("no", "x").with_code(code);
             judge(&service, &Error::Api(Box::new(status)))
         };
         for code in [400, 403, 404, 422] {
-            assert!(matches!(said(code), Failure::Denied(_)), "{code}");
+            assert!(matches!(failure_of(code), Failure::Denied(_)), "{code}");
         }
         for code in [408, 409, 429, 500, 503] {
-            assert!(matches!(said(code), Failure::Passes(_)), "{code}");
+            assert!(matches!(failure_of(code), Failure::Passes(_)), "{code}");
         }
         assert!(
-            said(404)
+            failure_of(404)
                 .to_string()
                 .contains("kubectl create namespace shop")
         );

@@ -89,10 +89,10 @@ pub(crate) async fn refuse(client: Client) {
     }
 }
 
-fn workload(said: &ObjectMeta) -> (String, Option<ServiceName>) {
-    let namespace = said.namespace.as_deref().unwrap_or_default();
-    let name = said.name.as_deref().unwrap_or_default();
-    (format!("{namespace}/{name}"), metadata::service(said))
+fn workload(meta: &ObjectMeta) -> (String, Option<ServiceName>) {
+    let namespace = meta.namespace.as_deref().unwrap_or_default();
+    let name = meta.name.as_deref().unwrap_or_default();
+    (format!("{namespace}/{name}"), metadata::service(meta))
 }
 
 impl Autoscalers {

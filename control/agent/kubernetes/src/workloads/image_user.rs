@@ -9,8 +9,8 @@ use std::collections::BTreeMap;
 use control_model::name::{InstanceId, ServiceName};
 
 use crate::{
-    fleet::{InstanceKey, Order, Pod, Step},
     manifest::ImageUser,
+    pod_plan::{InstanceKey, Order, Pod, Step},
 };
 
 /// Reads the messages of `verifyRunAsNonRoot` in Kubernetes' `pkg/kubelet/kuberuntime`.

@@ -4,7 +4,7 @@ use k8s_openapi::api::batch::v1::Job;
 use weft_agent_driver::State;
 
 use super::slots::{self, CachedSet};
-use crate::{cluster::observed::KILLED, fleet::PodInstanceStatus};
+use crate::{cluster::observed::KILLED, pod_plan::PodInstanceStatus};
 
 /// A Job that is not suspended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

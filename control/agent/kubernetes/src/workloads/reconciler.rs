@@ -53,8 +53,8 @@ use crate::{
         pod_events::{self, PodEvents},
         room,
     },
-    fleet::{self, InstanceKey, Order, Plan, PodInstanceStatus, Step, plan},
     manifest::{MANAGED_BY, MANAGER, OLDER_VERSION_OF, object_name},
+    pod_plan::{self, InstanceKey, Order, Plan, PodInstanceStatus, Step, plan},
 };
 
 mod causes;
@@ -257,7 +257,7 @@ impl Worker {
     /// Runs one round: plans, acts and publishes statuses.
     pub(crate) async fn work(&mut self) {
         self.adopt();
-        self.tell();
+        self.publish_nodes_and_pods();
         let mut pods = self.own_pods();
         let restricted = self.shared.restricted.borrow().clone();
         // Under one lock, so that no order is carried out before it is adapted.
@@ -388,7 +388,7 @@ impl Worker {
         self.served.retain(|uid| known.contains_key(uid));
     }
 
-    fn own_pods(&self) -> BTreeMap<ServiceName, Vec<fleet::Pod>> {
+    fn own_pods(&self) -> BTreeMap<ServiceName, Vec<pod_plan::Pod>> {
         let mut own: BTreeMap<_, Vec<_>> = BTreeMap::new();
         for (service, mut pod) in self
             .seen
@@ -414,7 +414,7 @@ impl Worker {
         &self,
         service: &ServiceName,
         orders: &BTreeMap<InstanceKey, Order>,
-        own: &[fleet::Pod],
+        own: &[pod_plan::Pod],
     ) -> Plan {
         let key = format!("{}/{}", service.namespace, object_name(service));
         let prefix = format!("{key}/");
@@ -422,7 +422,7 @@ impl Worker {
         let older = older.map_while(|(it, replicas)| Some((it.strip_prefix(&prefix)?, *replicas)));
         let older = older.filter_map(|(version, replicas)| Some((version.to_owned(), replicas?)));
         let deployment = self.seen.deployments.known.get(&key);
-        let deployment = deployment.map(|seen| fleet::Deployment {
+        let deployment = deployment.map(|seen| pod_plan::Deployment {
             version: seen.version.clone(),
             replicas: seen.replicas,
             // Service b-c of application a has the same name as service c of a-b.
@@ -434,7 +434,7 @@ impl Worker {
         let foreign = self
             .actions
             .is_foreign(&key)
-            .then(fleet::Deployment::default);
+            .then(pod_plan::Deployment::default);
         let mut plan = plan(service, orders, own, deployment.or(foreign).as_ref());
         plan.steps.extend(image_user::removals(orders, own));
         let listing = self
@@ -544,7 +544,7 @@ impl Worker {
     }
 
     /// The instance of a pod whose annotation could not be written. Its node must know it all the same.
-    fn unwritten(&self, service: &ServiceName, own: &fleet::Pod) -> Option<InstanceKey> {
+    fn unwritten(&self, service: &ServiceName, own: &pod_plan::Pod) -> Option<InstanceKey> {
         self.failed.get(service)?.0.iter().find_map(|it| match it {
             Step::Assign { pod, instance } if *pod == own.name => Some(*instance),
             _ => None,
@@ -552,7 +552,7 @@ impl Worker {
     }
 
     /// Publishes the nodes and the pod-to-instance mapping.
-    fn tell(&mut self) {
+    fn publish_nodes_and_pods(&mut self) {
         let capacity = room::capacity(&self.seen.nodes, &self.seen.pods);
         let (known, now) = (&self.seen.namespaces.known, Timestamp::now());
         let namespaces = self.namespace_rules.apply(known, now.as_second());

@@ -18,8 +18,8 @@ use weft_agent_driver::{Families, State, Status, Statuses, VolumeList};
 use super::variants::Variants;
 use crate::{
     cluster::namespaces::OpenNamespaces,
-    fleet::Order,
     manifest::{Additions, Attach, Manifest, OwnImage, Profile, forwarder, mover},
+    pod_plan::Order,
 };
 
 #[derive(Debug)]

@@ -28,9 +28,9 @@ use crate::{
         request::{ANSWER, put, put_changed},
     },
     cluster::{namespaces::OpenNamespaces, observed::life},
-    fleet::InstanceKey,
     manifest::{INSTANCE, Manifest, NAME, SLOT, check_name, set_name, slot_secret_name},
     metadata,
+    pod_plan::InstanceKey,
 };
 
 #[derive(Clone)]

@@ -10,9 +10,9 @@ use weft_agent_driver::State;
 use super::jobs::StartedJob;
 use crate::{
     cluster::observed::life,
-    fleet::{InstanceKey, Order, Pod, PodInstanceStatus},
     manifest::{Additions, INSTANCE, Manifest, VERSION},
     metadata::{self, annotation},
+    pod_plan::{InstanceKey, Order, Pod, PodInstanceStatus},
 };
 
 /// A StatefulSet or Job of Weft's.

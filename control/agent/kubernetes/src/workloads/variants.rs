@@ -15,8 +15,8 @@ use control_model::{
 
 use super::image_user::refused_user;
 use crate::{
-    fleet::{self, Order, Pod},
     manifest::{Attach, Manifest, Profile},
+    pod_plan::{self, Order, Pod},
 };
 
 /// The manifests of one profile.
@@ -85,7 +85,7 @@ impl Variants {
             &self.restricted
         };
         let [mut chosen, other] = [variant, other]
-            .map(|it| fleet::choose(orders, id, it.plain.clone(), it.pinned.clone()));
+            .map(|it| pod_plan::choose(orders, id, it.plain.clone(), it.pinned.clone()));
         chosen.counterpart = Some(Arc::new(other));
         chosen
     }
@@ -144,7 +144,7 @@ mod tests {
             let pod = reason.map(|it| Pod {
                 instance: Some((0, 1)),
                 reason: it.to_owned(),
-                ..fleet::tests::pod(0)
+                ..pod_plan::tests::pod(0)
             });
             let pods = [(service.clone(), Vec::from_iter(pod))].into();
             follow_pod_security(&mut orders, &pods, &[namespace.to_owned()].into());

@@ -62,12 +62,12 @@ fn node(traffic: Option<NodeTraffic>, now: Instant) -> Node {
         pod: String::new(),
     });
     let endpoints = endpoints.to_vec();
-    node.said(1, FromNode::Endpoints { endpoints }, now);
+    node.handle_message(1, FromNode::Endpoints { endpoints }, now);
     let measured = Measured {
         traffic,
         ..Measured::default()
     };
-    node.said(1, FromNode::Measured(measured), now);
+    node.handle_message(1, FromNode::Measured(measured), now);
     node
 }
 

@@ -80,9 +80,12 @@ fn a_completed_job_is_reported_with_its_exit_code_uses_no_room_and_waits_for_its
     scene.ledger.booked.insert(done.clone(), needs(1000));
     scene.order(&next, run(1000, Writers::Many));
     assert_eq!(scene.does(), [starts(&next, "n1")]);
-    let told = report(&scene.view()).instances.remove(0);
+    let reported = report(&scene.view()).instances.remove(0);
     let want = (Phase::Completed, Some(0), None);
-    assert_eq!((told.phase, told.exit_code, told.endpoint), want);
+    assert_eq!(
+        (reported.phase, reported.exit_code, reported.endpoint),
+        want
+    );
     scene.order(&done, Want::Stop);
     assert_eq!(scene.does()[0], stops(&done, 5000));
 }

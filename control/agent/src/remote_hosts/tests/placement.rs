@@ -41,9 +41,9 @@ fn a_drained_node_takes_only_the_slots_whose_data_it_has() {
 fn an_instance_tries_every_host_before_the_cluster_refuses_it() {
     let (mut mesh, a) = (Mesh::new(), id("s", 1));
     mesh.order(&a, Some(server()));
-    mesh.tell("w1", State::Refused);
+    mesh.report_all("w1", State::Refused);
     assert_eq!(mesh.of(&a).node, "w2");
-    mesh.tell("w2", State::Refused);
+    mesh.report_all("w2", State::Refused);
     assert_eq!(mesh.of(&a).node, "n1");
     mesh.driver.set(&a, State::Refused);
     mesh.step();

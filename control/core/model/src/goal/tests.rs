@@ -149,7 +149,7 @@ fn a_variable_without_a_value_is_empty_and_a_wrong_one_is_named_by_its_own_line(
 }
 
 #[test]
-fn what_comes_along_with_a_copied_file_is_named() {
+fn debris_in_a_copied_file_is_named() {
     for (from, to, line, way_out) in [
         ("kind: ", "kind:\u{a0}", 2, "no-break space"),
         ("apiVersion", "```yaml\napiVersion", 1, "remove it"),

@@ -152,13 +152,13 @@ mod tests {
         assert!(Atom::from("a") < Atom::from("b"));
 
         let mut texts = InternTable::default();
-        let said: Vec<_> = (0..2 * FEW).map(|it| texts.atom(&it.to_string())).collect();
+        let atoms: Vec<_> = (0..2 * FEW).map(|it| texts.atom(&it.to_string())).collect();
         for number in 0..20 * FEW {
             texts.atom(&format!("said once {number}"));
             texts.atom("said again and again");
-            assert!(texts.known.len() <= 2 * (said.len() + FEW));
+            assert!(texts.known.len() <= 2 * (atoms.len() + FEW));
         }
-        for (number, atom) in said.iter().enumerate() {
+        for (number, atom) in atoms.iter().enumerate() {
             assert_eq!(texts.atom(&number.to_string()), *atom);
         }
     }

@@ -59,8 +59,8 @@ pub fn settle(goal: Vec<Port>, backends: &mut [Backend]) -> Vec<Port> {
 /// A backend's ports, if they differ from those of its service.
 pub(crate) fn if_other(own: Vec<Port>, ports: &[Port]) -> Option<Vec<Port>> {
     let stands = |own: &Port| {
-        let as_said = |port: &Port| is_same(own, port) && own.target_port == port.target_port;
-        ports.iter().any(as_said)
+        let is_identical = |port: &Port| is_same(own, port) && own.target_port == port.target_port;
+        ports.iter().any(is_identical)
     };
     let is_other = own.len() != ports.len() || !own.iter().all(stands);
     is_other.then_some(own)

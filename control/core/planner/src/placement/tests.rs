@@ -66,7 +66,7 @@ fn every_hard_constraint_is_refused_by_name_and_numbers() {
 }
 
 #[test]
-fn what_waits_for_its_node_takes_nothing_of_a_node_without_a_name() {
+fn an_instance_that_waits_for_its_node_takes_nothing_of_a_node_without_a_name() {
     let mut world = World::new();
     let node = world.agent("cloud").cluster.nodes["n1"].clone();
     let nodes = &mut world.agent("cloud").cluster.nodes;

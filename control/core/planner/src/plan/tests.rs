@@ -147,7 +147,7 @@ fn the_same_goal_file_again_and_constant_input_change_nothing() {
 }
 
 #[test]
-fn what_is_not_ready_for_too_long_is_replaced_although_its_application_had_its_turn() {
+fn an_instance_that_is_unready_for_too_long_is_replaced_although_its_application_had_its_turn() {
     let mut world = World::new();
     for number in 0..30 {
         let goal = SHOP.replace("name: shop", &format!("name: a{number:02}"));
@@ -190,7 +190,7 @@ fn one_writer_on_a_node_that_is_away_is_replaced_once_it_is_fenced() {
 }
 
 #[test]
-fn what_a_cluster_refuses_is_bound_elsewhere_until_the_next_generation() {
+fn a_slot_that_a_cluster_refuses_is_bound_elsewhere_until_the_next_generation() {
     let mut world = World::new();
     world
         .agent("cloud")
@@ -246,7 +246,7 @@ fn the_only_cluster_for_a_service_is_tried_again_after_it_refused_and_less_and_l
 }
 
 #[test]
-fn what_was_refused_for_good_is_tried_again_once_every_lead_knows_that() {
+fn a_slot_that_was_refused_for_good_is_tried_again_once_every_lead_knows_that() {
     let mut world = World::new();
     let client = "default/shop/client".to_owned();
     world.agent("edge").refuses.insert(client.clone());
@@ -297,7 +297,7 @@ fn one_writer_that_does_not_answer_is_stopped_and_then_bound_elsewhere() {
 }
 
 #[test]
-fn what_cannot_be_placed_is_pending_with_reasons_and_the_rest_runs() {
+fn a_slot_that_cannot_be_placed_is_pending_with_reasons_and_the_rest_runs() {
     let mut world = World::new();
     world
         .apply(&SHOP.replace("cpu: 250m", "cpu: 5, gpu: 1"))
@@ -448,7 +448,7 @@ fn a_node_without_its_netmanager_is_waited_for_as_long_as_a_restart_takes() {
 }
 
 #[test]
-fn what_is_ready_nowhere_visits_each_cluster_once_and_not_in_turns() {
+fn a_slot_that_is_ready_nowhere_visits_each_cluster_once_and_not_in_turns() {
     let mut world = shop();
     for cluster in ["cloud", "fog", "edge"] {
         let front = "default/shop/front".to_owned();

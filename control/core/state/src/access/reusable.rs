@@ -70,17 +70,17 @@ impl Access {
         self.security.reusable.iter().find(|it| it.1.hash == hash)
     }
 
-    pub(crate) fn invite_many(&mut self, meta: &Meta, wish: &InviteMany) -> Outcome {
-        let InviteMany { name, uses, .. } = wish;
-        check_hash("hash", &wish.hash)?;
-        check_stated(meta, &wish.facts)?;
+    pub(crate) fn invite_many(&mut self, meta: &Meta, invite: &InviteMany) -> Outcome {
+        let InviteMany { name, uses, .. } = invite;
+        check_hash("hash", &invite.hash)?;
+        check_stated(meta, &invite.facts)?;
         if !(1..=MAX_CLUSTERS).contains(&(*uses as usize)) {
             let problem = format!(
                 "{uses} is out of range: use 1 to {MAX_CLUSTERS}, the most clusters that a mesh holds"
             );
             return Err(invalid("uses", problem));
         }
-        match self.reusable(&wish.hash) {
+        match self.reusable(&invite.hash) {
             Some((known, _)) if known == name => return Ok(Applied::Unchanged),
             Some((known, _)) => {
                 let problem = format!("join string {known} has that secret: make a new one");
@@ -104,11 +104,11 @@ impl Access {
         }
         strings.retain(|_, it| it.expires_ms.saturating_add(KNOWN_MS) > now);
         let string = ReusableInvitation {
-            hash: wish.hash.clone(),
+            hash: invite.hash.clone(),
             created_ms: now,
-            expires_ms: now.saturating_add(wish.lasts_ms),
+            expires_ms: now.saturating_add(invite.lasts_ms),
             uses: *uses,
-            facts: wish.facts.clone(),
+            facts: invite.facts.clone(),
             clusters: BTreeSet::new(),
         };
         strings.insert(name.clone(), string);

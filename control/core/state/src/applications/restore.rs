@@ -200,7 +200,7 @@ impl Applications {
     }
 
     /// Gives a backup's services what has happened to the `present` ones.
-    pub(crate) fn face_services(&mut self, present: &Self) {
+    pub(crate) fn merge_present_services(&mut self, present: &Self) {
         self.updates.clear();
         // The moves since the backup did happen.
         for (app, moves) in &present.history {

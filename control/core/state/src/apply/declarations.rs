@@ -218,7 +218,7 @@ pub(super) fn prune_declared(kb: &mut KnowledgeBase) {
 /// Takes the pods and owners of the present into a restored state: those of a backup are long gone.
 pub(super) fn restore_declared(kb: &mut KnowledgeBase, present: &Declared) {
     kb.declared
-        .face_declarations(&kb.meta, &mut kb.numbers, &kb.applications, present);
+        .merge_present_declarations(&kb.meta, &mut kb.numbers, &kb.applications, present);
     prune_declared(kb);
 }
 

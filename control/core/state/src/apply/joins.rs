@@ -237,7 +237,7 @@ pub(super) fn follow_makers(access: &mut Access, meta: &Meta, by: &str, command:
         Command::CreateToken { hash, .. }
         | Command::Invite { hash, .. }
         | Command::InviteNode { hash, .. } => access.note_maker(hash, by),
-        Command::InviteMany(wish) => access.note_maker(&wish.hash, by),
+        Command::InviteMany(invite) => access.note_maker(&invite.hash, by),
         Command::RevokeToken { name } => access.end_made_by(meta, &format!("{TOKEN}{name}"), by),
         Command::RevokeCertificate {
             holder,

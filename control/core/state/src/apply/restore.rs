@@ -93,9 +93,9 @@ pub(super) fn restore(kb: &mut KnowledgeBase, backup: &KnowledgeBase) -> Outcome
     }
     if relearns || !knows_clusters {
         new.clusters.forget_sessions(&new.meta);
-        new.bindings.believe();
+        new.bindings.settle_restored();
     } else {
-        face(&mut new, kb);
+        merge_running_mesh(&mut new, kb);
         declarations::restore_declared(&mut new, kb.declared.declared());
     }
     new.clusters
@@ -178,10 +178,10 @@ fn may_restore(kb: &KnowledgeBase, backup: &KnowledgeBase) -> Result<(), Refusal
 
 /// Merges the running mesh, `present`, into the restored state: its clusters, volumes and numbers, and the instances
 /// that the restored goals still want.
-fn face(kb: &mut KnowledgeBase, present: &KnowledgeBase) {
-    kb.clusters.face_clusters(&present.clusters);
+fn merge_running_mesh(kb: &mut KnowledgeBase, present: &KnowledgeBase) {
+    kb.clusters.adopt_present_clusters(&present.clusters);
     kb.bindings
-        .face_bindings(&present.bindings, |slot| kb.applications.is_wanted(slot));
+        .adopt_present_bindings(&present.bindings, |slot| kb.applications.is_wanted(slot));
     volumes::merge_volumes(kb, present);
     let until = kb.meta.log_time_ms().saturating_add(REST_MS);
     let numbers = &mut kb.numbers;
@@ -194,7 +194,8 @@ fn face(kb: &mut KnowledgeBase, present: &KnowledgeBase) {
     ] {
         own.quarantine(theirs, until);
     }
-    kb.applications.face_services(&present.applications);
+    kb.applications
+        .merge_present_services(&present.applications);
 }
 
 /// A `weft restart` that the leads have lost changes no hash, but may have resolved the tag anew.

@@ -221,8 +221,10 @@ pub(super) fn advance_migration(
         })
     };
     // Events from users and timers are trusted; the others are checked against the reports.
-    let said = matches!(event, Event::Cancel | Event::TargetFailed);
-    if !said && observation::observe(kb, slot, migration, kb.meta.log_time_ms()) != Some(event) {
+    let is_commanded = matches!(event, Event::Cancel | Event::TargetFailed);
+    if !is_commanded
+        && observation::observe(kb, slot, migration, kb.meta.log_time_ms()) != Some(event)
+    {
         return wrong(format!("{event:?} has not happened"));
     }
     let mut at = EventTime {

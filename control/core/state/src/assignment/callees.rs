@@ -54,7 +54,7 @@ impl Callees {
         cluster: &Name,
         callees: &BTreeSet<ServiceName>,
     ) -> Self {
-        let mut told = Self {
+        let mut resolved = Self {
             env: BTreeMap::new(),
             hosts: Vec::new(),
             instance_hosts: Vec::new(),
@@ -77,11 +77,11 @@ impl Callees {
             let by4 = has_ipv4 && !kb.index().is_reached_by_ipv6_alone(callee);
             let (vips, named) = (kb.applications.vips(&kb.meta, callee), policies.get(callee));
             let plain = vips.iter().position(|vip| Some(&vip.policy) == named);
-            told.name_replicas(kb, (callee, &short), &vips, by4);
+            resolved.name_replicas(kb, (callee, &short), &vips, by4);
             for (i, vip) in vips.iter().enumerate() {
-                let (is_plain, first) = (i == plain.unwrap_or(0), told.hosts.len());
-                told.name(callee, &short, (vip, by4), is_plain);
-                plain_lines.extend(is_plain.then_some((callee, first..told.hosts.len())));
+                let (is_plain, first) = (i == plain.unwrap_or(0), resolved.hosts.len());
+                resolved.name(callee, &short, (vip, by4), is_plain);
+                plain_lines.extend(is_plain.then_some((callee, first..resolved.hosts.len())));
                 if let Some(spec) = own.filter(|it| callee.is_of(&it.name)) {
                     let goal = spec.services.get(&callee.service).filter(|it| it.any_port);
                     let is_alone = goal.is_some_and(|it| it.most_replicas() == 1);
@@ -89,9 +89,9 @@ impl Callees {
                         true => is_plain.then_some(0),
                         false => goal.and(vip.instance),
                     };
-                    for line in told.hosts[first..].iter().filter(|_| number.is_some()) {
+                    for line in resolved.hosts[first..].iter().filter(|_| number.is_some()) {
                         let names = Vec::from_iter(number.map(|it| format!("{short}-{it}")));
-                        told.instance_hosts.push(HostLine {
+                        resolved.instance_hosts.push(HostLine {
                             address: line.address,
                             names,
                         });
@@ -99,14 +99,14 @@ impl Callees {
                     let replica = vip.instance.filter(|_| spec.domain.is_some());
                     let replica = replica.map(|it| format!("{short}-{it}."));
                     for prefix in is_plain.then(String::new).into_iter().chain(replica) {
-                        told.add_names(first, further_names(spec, &callee.service, &prefix));
+                        resolved.add_names(first, further_names(spec, &callee.service, &prefix));
                     }
                 }
             }
         }
-        told.name_on_networks(kb, (caller, has_ipv4), &callees);
-        told.name_targets(kb, plain_lines);
-        told
+        resolved.name_on_networks(kb, (caller, has_ipv4), &callees);
+        resolved.name_targets(kb, plain_lines);
+        resolved
     }
 
     /// Leaves out the variables with which an instance of `template` could not start in `cluster`: first the full

@@ -64,7 +64,7 @@ pub struct Index {
     calls: Links,
     networks: Networks,
     /// The callees whose addresses each service's instances get.
-    told: Links,
+    known_callees: Links,
     /// From each service with `backends` to those. It counts as being wherever they are.
     members: Links,
     /// From each service to its `fallback`.
@@ -140,7 +140,7 @@ impl Default for Index {
             bound: BTreeMap::new(),
             calls: Links::default(),
             networks: Networks::default(),
-            told: Links::default(),
+            known_callees: Links::default(),
             members: Links::default(),
             standbys: Links::default(),
             awaiting: BTreeSet::new(),
@@ -276,7 +276,7 @@ impl Index {
         assert_eq!(self.bound, new.bound);
         assert_eq!(self.calls, new.calls);
         assert_eq!(self.networks, new.networks);
-        assert_eq!(self.told, new.told);
+        assert_eq!(self.known_callees, new.known_callees);
         assert_eq!(self.members, new.members);
         assert_eq!(self.standbys, new.standbys);
         assert_eq!(self.awaiting, new.awaiting);
@@ -320,7 +320,7 @@ impl Index {
         for binding in kb.bindings.values().flat_map(SlotBindings::values) {
             self.bind(&binding.cluster);
         }
-        (self.calls, self.told) = (Links::default(), Links::default());
+        (self.calls, self.known_callees) = (Links::default(), Links::default());
         let granting = |(name, state): (&AppName, &Arc<AppState>)| {
             (!state.spec.grants.is_empty()).then(|| name.clone())
         };
@@ -336,7 +336,7 @@ impl Index {
                     self.only6.insert(slot.service.clone());
                 }
                 self.put_places(&slot.service, bound.places);
-                self.told.put(&slot.service, bound.calls);
+                self.known_callees.put(&slot.service, bound.calls);
             }
         }
         for service in kb.declared.placed() {
@@ -504,12 +504,12 @@ impl Index {
         let moved = before.map_or(!places.is_empty(), |before| {
             !before.keys().eq(places.keys())
         });
-        let is_told_others = !self.told.called_by(service).eq(&calls);
-        if moved || is_told_others {
+        let has_other_callees = !self.known_callees.called_by(service).eq(&calls);
+        if moved || has_other_callees {
             self.mark_dirty_around(kb, service);
             self.mark_dirty_orders(kb, service);
             self.put_places(service, places);
-            self.told.put(service, calls);
+            self.known_callees.put(service, calls);
             self.mark_dirty_around(kb, service);
         } else {
             if before != Some(&places) {
@@ -523,7 +523,7 @@ impl Index {
             }
             self.mark_dirty(kb, concerned);
         }
-        if moved || is_told_others || touch == Touch::Bindings {
+        if moved || has_other_callees || touch == Touch::Bindings {
             self.mark_dirty_orders(kb, service);
         }
         self.republish(kb, service);
@@ -532,7 +532,7 @@ impl Index {
     /// Marks the callers of a service dirty after its addresses changed.
     fn mark_dirty_callers(&mut self, kb: &KnowledgeBase, service: &ServiceName) {
         let mut callers = self.networks.neighbours(kb, service);
-        callers.extend(self.told.callers_of(service).cloned());
+        callers.extend(self.known_callees.callers_of(service).cloned());
         for caller in callers {
             self.mark_dirty_orders(kb, &caller);
         }

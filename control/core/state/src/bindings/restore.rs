@@ -20,7 +20,7 @@ impl Bindings {
 
     /// Keeps the backup's bindings until the agents report, for leads with no present state. Drops the moves and probing
     /// instances that were under way, and stops the draining ones.
-    pub(crate) fn believe(&mut self) {
+    pub(crate) fn settle_restored(&mut self) {
         self.marks.reindex();
         self.migrations.clear();
         self.moves.clear();
@@ -39,7 +39,11 @@ impl Bindings {
     }
 
     /// Replaces a backup's bindings with the `present` ones of the slots that it wants.
-    pub(crate) fn face_bindings(&mut self, present: &Self, is_wanted: impl Fn(&Slot) -> bool) {
+    pub(crate) fn adopt_present_bindings(
+        &mut self,
+        present: &Self,
+        is_wanted: impl Fn(&Slot) -> bool,
+    ) {
         self.slots.clone_from(&present.slots);
         self.slots.retain(|slot, _| is_wanted(slot));
         self.migrations.clone_from(&present.migrations);

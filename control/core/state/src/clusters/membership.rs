@@ -50,8 +50,9 @@ impl Clusters {
         };
         let reported = known.filter(goes_on);
         let reported = reported.map_or((0, 0), |it| (it.reported_ms, it.reported_index));
-        let told = |it: &Cluster| (it.facts.carbon_g_kwh, it.without_ipv4.is_some());
-        let is_other = known.map(told) != Some((facts.carbon_g_kwh, without_ipv4.is_some()));
+        let published_facts = |it: &Cluster| (it.facts.carbon_g_kwh, it.without_ipv4.is_some());
+        let is_other =
+            known.map(published_facts) != Some((facts.carbon_g_kwh, without_ipv4.is_some()));
         let ruled_out = known.map(|it| it.ruled_out.clone()).unwrap_or_default();
         let accepts_other = known.is_some_and(|it| it.facts.namespaces != facts.namespaces);
         let mut nodes = known.map(|known| known.nodes.clone()).unwrap_or_default();

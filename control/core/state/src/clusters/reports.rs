@@ -423,8 +423,8 @@ impl Clusters {
             return;
         }
         for cluster in self.clusters.values_mut() {
-            let has_said = cluster.reported_ms > 0;
-            cluster.first_epoch = if has_said { meta.next_epoch() } else { 0 };
+            let has_reported = cluster.reported_ms > 0;
+            cluster.first_epoch = if has_reported { meta.next_epoch() } else { 0 };
         }
         let clusters: Vec<Name> = self.clusters.keys().cloned().collect();
         for cluster in clusters {

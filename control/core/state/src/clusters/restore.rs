@@ -54,7 +54,7 @@ impl Clusters {
     }
 
     /// Replaces a backup's clusters with the `present` ones.
-    pub(crate) fn face_clusters(&mut self, present: &Self) {
+    pub(crate) fn adopt_present_clusters(&mut self, present: &Self) {
         self.clusters.clone_from(&present.clusters);
         self.paths.clone_from(&present.paths);
         self.recent_paths.clone_from(&present.recent_paths);

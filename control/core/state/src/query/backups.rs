@@ -91,14 +91,14 @@ pub fn backup_order(kb: &KnowledgeBase, slot: &Slot) -> Option<BackupOrder> {
         .chain([slot])
         .chain(policies.keys())
     {
-        let wish = kb
+        let requested = kb
             .applications
             .goal(&user.service)
             .and_then(|it| it.backup.as_deref())
             .map(count);
         for volume in data::wanted_volumes(kb, user) {
             let most = keeps.entry(volume.id()).or_insert(None);
-            *most = wish.max(*most);
+            *most = requested.max(*most);
         }
     }
     let mut claims = kb

@@ -11,7 +11,7 @@ use control_state::{
 use crate::settled;
 
 #[test]
-fn what_was_written_is_read() {
+fn a_written_backup_reads_back() {
     let world = settled(World::new(), SHOP);
     let text = write(&world.kb).unwrap();
     let (header, base) = read(&text).unwrap();

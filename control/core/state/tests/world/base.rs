@@ -168,7 +168,7 @@ fn log_time_never_goes_back() {
 }
 
 #[test]
-fn what_was_seen_in_another_session_generation_or_epoch_is_refused() {
+fn a_decision_from_another_session_generation_or_epoch_is_refused() {
     let mut world = World::new();
     world.apply(SHOP).unwrap();
     let session = world.agent("cloud").session;

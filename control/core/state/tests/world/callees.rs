@@ -11,7 +11,7 @@ use control_state::{
 };
 
 /// The variables and hosts of `caller`. The callees have the policies `balanced` and `instance`.
-fn told(caller: &str, callees: &[&str]) -> (KnowledgeBase, Callees) {
+fn callees_of(caller: &str, callees: &[&str]) -> (KnowledgeBase, Callees) {
     let mut world = World::empty();
     let mut applications: BTreeMap<_, String> = BTreeMap::new();
     for callee in callees.iter().map(|it| service(it)) {
@@ -31,18 +31,18 @@ fn told(caller: &str, callees: &[&str]) -> (KnowledgeBase, Callees) {
                 .unwrap();
     }
     let callees = callees.iter().map(|it| service(it)).collect();
-    let told = Callees::of(&world.kb, &service(caller), &Name::least(), &callees);
-    (world.kb, told)
+    let resolved = Callees::of(&world.kb, &service(caller), &Name::least(), &callees);
+    (world.kb, resolved)
 }
 
-fn named(told: &Callees, name: &str) -> Vec<String> {
+fn named(resolved: &Callees, name: &str) -> Vec<String> {
     let has = |line: &&HostLine| line.names.iter().any(|it| it == name);
-    let lines = told.hosts.iter().filter(has);
+    let lines = resolved.hosts.iter().filter(has);
     lines.map(|line| line.address.to_string()).collect()
 }
 
 #[test]
-fn what_two_callees_would_share_is_the_nearer_ones_and_each_has_names_of_its_own() {
+fn a_name_that_two_callees_would_share_is_the_nearer_ones_and_each_has_names_of_its_own() {
     for (near, far, variable, name) in [
         (
             "n/shop/cart-api",
@@ -82,8 +82,8 @@ fn what_two_callees_would_share_is_the_nearer_ones_and_each_has_names_of_its_own
             "0.instance.store",
         ),
     ] {
-        let (kb, told) = told("n/shop/web", &[near, far]);
-        let value = |key: &str| told.env[&format!("WEFT_{key}_ADDR")].clone();
+        let (kb, resolved) = callees_of("n/shop/web", &[near, far]);
+        let value = |key: &str| resolved.env[&format!("WEFT_{key}_ADDR")].clone();
         let vips = |of| {
             let vips = kb.applications().vips(kb.meta(), &service(of)).into_iter();
             let addresses = vips.map(|vip| (vip.addr4.unwrap().to_string(), vip.addr6.to_string()));
@@ -99,7 +99,7 @@ fn what_two_callees_would_share_is_the_nearer_ones_and_each_has_names_of_its_own
         let is_instance = name.starts_with('0');
         let wanted = if is_instance { instance } else { balanced };
         assert_eq!(
-            named(&told, name),
+            named(&resolved, name),
             [wanted.0, wanted.1],
             "{name} of {near} and {far}"
         );
@@ -111,11 +111,11 @@ fn what_two_callees_would_share_is_the_nearer_ones_and_each_has_names_of_its_own
             let parts: Vec<_> = callee.rsplit('/').collect();
             let host = parts.join(".");
             assert_eq!(
-                named(&told, &format!("balanced.{host}")),
+                named(&resolved, &format!("balanced.{host}")),
                 [balanced.0, balanced.1]
             );
             assert_eq!(
-                named(&told, &format!("0.instance.{host}")),
+                named(&resolved, &format!("0.instance.{host}")),
                 [instance.0, instance.1]
             );
         }
@@ -146,20 +146,20 @@ fn who_calls_a_service_on_ipv6_alone_is_told_the_address_that_is_answered() {
             .remove(0);
         let [addr4, addr6] = [vip.addr4.unwrap().to_string(), vip.addr6.to_string()];
         let callees = [service(store)].into();
-        let told = Callees::of(
+        let resolved = Callees::of(
             &world.kb,
             &service("default/shop/web"),
             &Name::least(),
             &callees,
         );
-        let value = |end: &str| &told.env[&format!("WEFT_STORE_BALANCED_ADDR{end}")];
+        let value = |end: &str| &resolved.env[&format!("WEFT_STORE_BALANCED_ADDR{end}")];
         assert_eq!([value("4"), value("6")], [&addr4, &addr6]);
         let (any, names) = match by4 {
             true => (&addr4, vec![addr4.clone(), addr6.clone()]),
             false => (&addr6, vec![addr6.clone()]),
         };
         assert_eq!(value(""), any);
-        assert_eq!(named(&told, "store"), names);
+        assert_eq!(named(&resolved, "store"), names);
     }
 }
 
@@ -181,20 +181,20 @@ fn a_caller_in_a_cluster_without_ipv4_is_told_ipv6() {
     let addr6 = world.kb.applications().vips(world.kb.meta(), &front)[0]
         .addr6
         .to_string();
-    let told = Callees::of(
+    let resolved = Callees::of(
         &world.kb,
         &client,
         &"edge".parse().unwrap(),
         &[front].into(),
     );
-    assert_eq!(named(&told, "front"), [addr6]);
+    assert_eq!(named(&resolved, "front"), [addr6]);
 }
 
 #[test]
 fn a_service_called_localhost_leaves_the_loopback_its_name() {
-    let (_, told) = told("n/shop/web", &["n/shop/localhost"]);
-    assert!(named(&told, "localhost").is_empty());
-    assert_eq!(named(&told, "balanced.localhost").len(), 2);
+    let (_, resolved) = callees_of("n/shop/web", &["n/shop/localhost"]);
+    assert!(named(&resolved, "localhost").is_empty());
+    assert_eq!(named(&resolved, "balanced.localhost").len(), 2);
 }
 
 #[test]

@@ -108,7 +108,7 @@ fn replicas_and_other_applications_count_and_what_is_deleted_no_more() {
 }
 
 #[test]
-fn what_was_there_before_a_smaller_quota_stays_and_may_ask_for_less_but_not_for_more() {
+fn an_application_from_before_a_smaller_quota_stays_and_may_ask_for_less_but_not_for_more() {
     let mut world = world(FITS);
     world.apply(SHOP).unwrap();
     let namespace = name("default");

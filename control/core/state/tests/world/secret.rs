@@ -53,7 +53,7 @@ fn given(world: &World) -> Vec<Option<Value>> {
 }
 
 #[test]
-fn what_names_a_secret_waits_for_it_and_says_how_it_is_set() {
+fn a_service_that_names_a_secret_waits_for_it_and_says_how_it_is_set() {
     let mut world = World::new();
     world.apply(GOAL).unwrap();
     // A secret of this name in another namespace is a different secret.
@@ -76,7 +76,7 @@ fn what_names_a_secret_waits_for_it_and_says_how_it_is_set() {
 }
 
 #[test]
-fn what_runs_goes_on_without_its_secret_and_a_new_value_restarts_nothing() {
+fn a_running_instance_goes_on_without_its_secret_and_a_new_value_restarts_nothing() {
     let mut world = World::new();
     world.one(set("default", SWORDFISH)).unwrap();
     world.apply(GOAL).unwrap();

@@ -200,12 +200,12 @@ fn each_of_several_instances_is_called_on_its_own_ports_while_they_are_replaced(
         {
             let slot = service(&front.name).slot(backend.instance);
             let own = &world.kb.bindings()[&slot][&backend.epoch].template.ports;
-            let said = backend.ports.as_ref().unwrap_or(&front.ports);
-            assert_eq!(*said, unnamed_ports(own));
+            let listed = backend.ports.as_ref().unwrap_or(&front.ports);
+            assert_eq!(*listed, unnamed_ports(own));
             seen.insert((front.ports[0].target_port, own[0].target_port));
         }
     }
-    let is_other = |(said, own): &(u16, u16)| said != own;
+    let is_other = |(listed, own): &(u16, u16)| listed != own;
     assert!(
         seen.iter().any(is_other),
         "both were served beside each other: {seen:?}"

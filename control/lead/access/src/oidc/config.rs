@@ -214,7 +214,7 @@ access:
     }
 
     #[test]
-    fn what_is_left_out_is_as_most_issuers_have_it() {
+    fn omitted_settings_are_as_most_issuers_have_them() {
         let config = parse(GOOD).unwrap();
         assert_eq!(
             (&*config.username_claim, &*config.groups_claim),

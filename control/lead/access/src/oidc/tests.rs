@@ -169,8 +169,8 @@ fn a_token_counts_by_what_it_says() {
             "invalid OIDC identity token claim groups is",
         ),
     ] {
-        let said = judged(CONFIG, changes.clone());
-        assert!(said.starts_with(want), "{changes}: {said}");
+        let verdict = judged(CONFIG, changes.clone());
+        assert!(verdict.starts_with(want), "{changes}: {verdict}");
     }
 }
 
@@ -187,8 +187,8 @@ fn an_email_address_names_its_owner_unless_the_issuer_doubts_it() {
         (json!(null), "oidc:ann@example.com (admin)"),
     ] {
         let changes = json!({ "email": "ann@example.com", "email_verified": verified });
-        let said = judged(&config, changes);
-        assert!(said.starts_with(want), "{verified}: {said}");
+        let verdict = judged(&config, changes);
+        assert!(verdict.starts_with(want), "{verified}: {verdict}");
     }
 }
 
@@ -221,8 +221,8 @@ fn groups_are_found_in_nested_claims_and_under_names_with_dots() {
             json!({ "https://example.com/roles": ["shop"] }),
         ),
     ] {
-        let said = judged(&format!("{CONFIG}groups_claim: {claim}\n"), changes);
-        assert_eq!(said, "oidc:bob (deployer/shop)", "{claim}");
+        let verdict = judged(&format!("{CONFIG}groups_claim: {claim}\n"), changes);
+        assert_eq!(verdict, "oidc:bob (deployer/shop)", "{claim}");
     }
 }
 
@@ -262,8 +262,8 @@ fn access_is_the_union_of_all_rules_that_fit() {
             "no OIDC rule gives oidc:bob any access; add a rule under access in the --oidc file, or correct its groups_claim",
         ),
     ] {
-        let said = judged(CONFIG, json!({ "sub": sub, "groups": groups }));
-        assert_eq!(said, want, "{sub} {groups}");
+        let verdict = judged(CONFIG, json!({ "sub": sub, "groups": groups }));
+        assert_eq!(verdict, want, "{sub} {groups}");
     }
 }
 

@@ -129,8 +129,8 @@ impl<'a> Exchange<'a> {
             };
             let answer = tokio::select! {
                 biased;
-                said = newest.changed() => {
-                    if said.is_err() {
+                changed = newest.changed() => {
+                    if changed.is_err() {
                         return Ok(());
                     }
                     let conditions = newest.borrow_and_update().clone();

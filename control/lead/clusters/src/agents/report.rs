@@ -97,11 +97,11 @@ pub(super) async fn keep(
         if let Some(limits) = limits {
             limits.log(cluster).await;
         }
-        let Some(said) = newest.borrow_and_update().clone() else {
+        let Some(received) = newest.borrow_and_update().clone() else {
             continue;
         };
         let is_known =
-            |(last, at): &(Arc<Report>, Instant)| *last == said && at.elapsed() < REFRESH;
+            |(last, at): &(Arc<Report>, Instant)| *last == received && at.elapsed() < REFRESH;
         let incarnation = lead.replica.read(|base| base.meta().incarnation());
         if last.as_ref().is_some_and(is_known)
             && logged
@@ -111,19 +111,20 @@ pub(super) async fn keep(
         {
             continue;
         }
-        let in_report = |base: &KnowledgeBase| relearning::evidence_in_report(base, cluster, &said);
+        let in_report =
+            |base: &KnowledgeBase| relearning::evidence_in_report(base, cluster, &received);
         if let Err(status) = witness.examine(lead, cluster, in_report).await {
             tracing::debug!(%cluster, reason = status.message(), "failed to compare the cluster's status report with the leader's state; retrying");
             tokio::time::sleep(RETRY_DELAY).await;
             newest.mark_changed();
             continue;
         }
-        let report = confined(lead, cluster, &said)?;
+        let report = confined(lead, cluster, &received)?;
         if logged.as_ref().is_some_and(|it| {
             lead.replica
                 .read(|base| it.covers(base, (cluster, session), &report))
         }) {
-            last = Some((said, Instant::now()));
+            last = Some((received, Instant::now()));
             continue;
         }
         let (incarnation, level) = lead
@@ -155,7 +156,7 @@ pub(super) async fn keep(
         match commit(lead, command).await {
             Ok(index) => {
                 let now = Instant::now();
-                last = Some((said, now));
+                last = Some((received, now));
                 if known.is_none() {
                     (whole_at, says_all) = (now, false);
                 }
@@ -200,15 +201,15 @@ pub(super) async fn keep(
 }
 
 /// The report without the claims that its cluster may not make.
-fn confined(lead: &Lead, cluster: &Name, said: &Arc<Report>) -> Result<Arc<Report>, Status> {
-    if said.nodes.len() > confinement::NODES {
+fn confined(lead: &Lead, cluster: &Name, received: &Arc<Report>) -> Result<Arc<Report>, Status> {
+    if received.nodes.len() > confinement::NODES {
         return Err(Status::invalid_argument(format!(
             "{} nodes: a cluster has at most {}",
-            said.nodes.len(),
+            received.nodes.len(),
             confinement::NODES
         )));
     }
-    let mut report = (**said).clone();
+    let mut report = (**received).clone();
     let confine = |base: &KnowledgeBase| confinement::confine(base, cluster, &mut report);
     let claims = lead.replica.read(confine);
     for claim in claims.iter().take(CLAIMS) {
@@ -224,8 +225,8 @@ fn confined(lead: &Lead, cluster: &Name, said: &Arc<Report>) -> Result<Arc<Repor
         tracing::warn!(%cluster, more, "ignoring further invalid entries in an agent's status report");
     }
     // Reports are large: share the allocation if nothing was removed.
-    Ok(match report == **said {
-        true => said.clone(),
+    Ok(match report == **received {
+        true => received.clone(),
         false => Arc::new(report),
     })
 }

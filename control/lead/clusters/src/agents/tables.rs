@@ -44,7 +44,7 @@ pub(crate) struct SentState {
     pub(crate) is_blank_agent: bool,
     orders: Option<SentAssignments>,
     /// Fingerprint of the revocation list last sent.
-    told: Option<String>,
+    revoked_print: Option<String>,
     revoked: RevocationFilter,
     tables: BTreeMap<Atom, SentTable>,
     keys: RandomState,
@@ -96,7 +96,7 @@ impl SentState {
         sent.seen = Some(reached.state);
         let stands = !base.orders_changed(cluster, index)
             && sent.revoked.look(base, cluster).print == reached.revoked;
-        sent.told = reached.revoked;
+        sent.revoked_print = reached.revoked;
         sent.orders = stands.then_some(SentAssignments { index, hash: None });
         sent
     }
@@ -110,7 +110,7 @@ impl SentState {
         self.seen.map(|state| ResumePoint {
             state,
             by: SOURCE_HASH.to_owned(),
-            revoked: self.told.clone(),
+            revoked: self.revoked_print.clone(),
         })
     }
 
@@ -169,7 +169,7 @@ impl SentState {
     fn has_stops(&mut self, base: &KnowledgeBase, cluster: &Name) -> bool {
         let revoked = self.revoked.look(base, cluster);
         base.bindings().owed_stops().contains_key(cluster)
-            || revoked.is_urgent && self.told != revoked.print
+            || revoked.is_urgent && self.revoked_print != revoked.print
     }
 
     /// Whether a round is under way.
@@ -203,7 +203,7 @@ impl SentState {
 
     fn new_orders(&mut self, base: &KnowledgeBase, cluster: &Name) -> Option<Assignments> {
         let revoked = self.revoked.look(base, cluster);
-        let knows = self.told == revoked.print;
+        let knows = self.revoked_print == revoked.print;
         let last = self.orders.as_ref();
         if last.is_some_and(|last| knows && !base.orders_changed(cluster, last.index)) {
             return None;
@@ -229,7 +229,7 @@ impl SentState {
             last.index = base.meta().index();
             return None;
         }
-        self.told.clone_from(&revoked.print);
+        self.revoked_print.clone_from(&revoked.print);
         self.orders = Some(SentAssignments {
             index: base.meta().index(),
             hash,
@@ -425,9 +425,9 @@ spec:
         run_shop(&mut base, &nodes);
         news(&base, &edge(), &mut sent);
         say(&mut base, &nodes, 3);
-        let told = news(&base, &edge(), &mut sent);
-        assert_eq!(tables(&told), ["n1"], "{told:?}");
-        assert_eq!(told.len(), 1, "{told:?}");
+        let messages = news(&base, &edge(), &mut sent);
+        assert_eq!(tables(&messages), ["n1"], "{messages:?}");
+        assert_eq!(messages.len(), 1, "{messages:?}");
         assert_eq!(news(&base, &edge(), &mut sent), []);
     }
 
@@ -445,8 +445,8 @@ spec:
         for (name, node) in &mut base.raw().clusters.get_mut(&edge()).unwrap().nodes {
             node.report.applied = (0, if &**name == "old" { 900 } else { 0 });
         }
-        let told = news(&base, &edge(), &mut sent);
-        assert_eq!((tables(&told), told.len()), (vec!["new"], 1));
+        let messages = news(&base, &edge(), &mut sent);
+        assert_eq!((tables(&messages), messages.len()), (vec!["new"], 1));
     }
 
     #[test]
@@ -486,11 +486,11 @@ spec:
         assert!(there.orders_stand());
         assert_eq!(news(&base, &edge(), &mut there), []);
         say(&mut base, &nodes, 3);
-        let told = news(&base, &edge(), &mut sent);
+        let messages = news(&base, &edge(), &mut sent);
         let mut there = SentState::up_to(&base, &edge(), reached.clone());
         assert!(there.orders_stand());
-        assert_eq!(news(&base, &edge(), &mut there), told);
-        assert_eq!(tables(&told), ["n10"]);
+        assert_eq!(news(&base, &edge(), &mut there), messages);
+        assert_eq!(tables(&messages), ["n10"]);
 
         // Everything is resent for a resume point from another history or version, and without one.
         let at = |state, by: &str| {
@@ -507,9 +507,9 @@ spec:
         ] {
             let mut anew = SentState::up_to(&base, &edge(), reached);
             assert!(anew.reached().is_none() && !anew.orders_stand());
-            let told = news(&base, &edge(), &mut anew);
-            assert_eq!(tables(&told), nodes);
-            assert!(matches!(told.last(), Some(ToAgent::Assignments(_))));
+            let messages = news(&base, &edge(), &mut anew);
+            assert_eq!(tables(&messages), nodes);
+            assert!(matches!(messages.last(), Some(ToAgent::Assignments(_))));
         }
     }
 
@@ -525,10 +525,10 @@ spec:
                 certificate: None,
             },
         );
-        let told = news(&base, &edge(), &mut sent);
+        let messages = news(&base, &edge(), &mut sent);
         assert!(
-            matches!(&told[..], [ToAgent::Assignments(it)] if !it.revoked.is_empty()),
-            "{told:?}"
+            matches!(&messages[..], [ToAgent::Assignments(it)] if !it.revoked.is_empty()),
+            "{messages:?}"
         );
         let after = sent.reached().unwrap();
         let mut there = SentState::up_to(&base, &edge(), Some(after.clone()));
@@ -540,11 +540,11 @@ spec:
         };
         let mut there = SentState::up_to(&base, &edge(), Some(late));
         assert!(!there.orders_stand());
-        assert_eq!(news(&base, &edge(), &mut there), told);
+        assert_eq!(news(&base, &edge(), &mut there), messages);
     }
 
     #[test]
-    fn what_the_agent_knows_to_be_revoked_lets_no_orders_overtake_tables() {
+    fn a_revocation_that_the_agent_knows_lets_no_orders_overtake_tables() {
         let (mut base, mut sent) = (base(), SentState::default());
         let nodes: Vec<String> = (10..30).map(|node| format!("n{node}")).collect();
         let nodes: Vec<&str> = nodes.iter().map(String::as_str).collect();
@@ -582,15 +582,19 @@ spec:
                 is_blank_agent,
                 ..SentState::default()
             };
-            let told = news(&base, &edge(), &mut sent);
+            let messages = news(&base, &edge(), &mut sent);
             let is_orders = |it: &ToAgent| matches!(it, ToAgent::Assignments(_));
-            let expected = if is_blank_agent { told.len() - 1 } else { 0 };
-            assert_eq!(told.iter().position(is_orders), Some(expected));
+            let expected = if is_blank_agent {
+                messages.len() - 1
+            } else {
+                0
+            };
+            assert_eq!(messages.iter().position(is_orders), Some(expected));
         }
     }
 
     #[test]
-    fn what_must_stop_waits_for_no_tables() {
+    fn an_order_to_stop_waits_for_no_tables() {
         let (mut base, mut sent) = (base(), SentState::default());
         let nodes: Vec<String> = (10..30).map(|node| format!("n{node}")).collect();
         let nodes: Vec<&str> = nodes.iter().map(String::as_str).collect();
@@ -620,10 +624,10 @@ spec:
         };
         apply(&mut base, command);
         let mut others = SentState::default();
-        let told = [sent.look(&base, &edge()), news(&base, &edge(), &mut others)];
-        for told in told {
-            assert!(is_orders(&told[0]), "{told:?}");
-            assert!(!told[1..].iter().any(is_orders), "{told:?}");
+        let messages = [sent.look(&base, &edge()), news(&base, &edge(), &mut others)];
+        for messages in messages {
+            assert!(is_orders(&messages[0]), "{messages:?}");
+            assert!(!messages[1..].iter().any(is_orders), "{messages:?}");
         }
     }
 }

@@ -125,7 +125,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_changed_and_the_last_make_the_next((last, next) in (any_value(), any_value())) {
+        fn a_delta_and_the_last_inputs_make_the_next((last, next) in (any_value(), any_value())) {
             let (last, next) = (HashedGrounds::of(last), HashedGrounds::of(next));
             let entry = Entry::after(&last, &next);
             prop_assert_eq!(entry.clone().read(Some(&last)), Some(next.clone()));

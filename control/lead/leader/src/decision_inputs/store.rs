@@ -193,12 +193,12 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let mut store = GroundsFiles::new(dir.path().join("grounds"));
         assert!(!has(&store, &known(0)), "there is no folder yet");
-        let said: Vec<_> = [1, 2, 1, 3]
+        let entries: Vec<_> = [1, 2, 1, 3]
             .map(|number| store.keep(&known(number), 7).unwrap())
             .into();
-        assert_eq!(said[0], Some(Entry::whole(&known(1))));
-        assert_eq!(said[1], Some(Entry::after(&known(1), &known(2))));
-        assert_eq!(said[2], None);
+        assert_eq!(entries[0], Some(Entry::whole(&known(1))));
+        assert_eq!(entries[1], Some(Entry::after(&known(1), &known(2))));
+        assert_eq!(entries[2], None);
         let bytes = fs::metadata(dir.path().join("grounds/7.jsonl"))
             .unwrap()
             .len();
@@ -217,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_older_than_a_day_goes_and_what_is_younger_stays() {
+    fn inputs_older_than_a_day_go_and_younger_ones_stay() {
         let dir = tempfile::tempdir().unwrap();
         let mut store = GroundsFiles::new(dir.path().to_owned());
         let mut keep = |number, now_ms| {
@@ -230,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_too_large_leaves_no_file_and_does_not_end_one() {
+    fn an_oversized_entry_leaves_no_file_and_does_not_end_one() {
         let dir = tempfile::tempdir().unwrap();
         let mut store = GroundsFiles::new(dir.path().to_owned());
         let large = Arc::new(HashedGrounds::of(json!("x".repeat(4 << 20))));

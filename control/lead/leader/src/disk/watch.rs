@@ -17,13 +17,13 @@ const RETRY_DELAY: Duration = Duration::from_secs(10);
 const SAY: Duration = Duration::from_secs(60);
 
 async fn space(storage: &Arc<dyn Storage>) -> Option<Space> {
-    let (say, said) = oneshot::channel();
+    let (sender, receiver) = oneshot::channel();
     let asked = storage.clone();
     let work = move || {
-        let _ = say.send(asked.space());
+        let _ = sender.send(asked.space());
     };
     storage.run(Box::new(work)).await;
-    match said.await.ok()? {
+    match receiver.await.ok()? {
         Ok(space) => Some(space),
         Err(error) => {
             tracing::debug!(%error, %storage, "failed to read the free disk space");
@@ -34,15 +34,15 @@ async fn space(storage: &Arc<dyn Storage>) -> Option<Space> {
 
 /// Returns once there is room to start.
 pub(crate) async fn await_room(storage: &Arc<dyn Storage>, wanted: Option<u64>) {
-    let mut said: Option<Instant> = None;
+    let mut warned_at: Option<Instant> = None;
     // Storage that cannot report its space is tried anyway.
     while let Some(space) = space(storage).await {
         let room = DiskReserve::look(None, space, wanted);
         if room.can_start() {
             return;
         }
-        if said.is_none_or(|at| at.elapsed() >= SAY) {
-            said = Some(Instant::now());
+        if warned_at.is_none_or(|at| at.elapsed() >= SAY) {
+            warned_at = Some(Instant::now());
             let (free, least) = (rounded(room.free), rounded(room.least()));
             tracing::error!(
                 %storage, %free, %least,

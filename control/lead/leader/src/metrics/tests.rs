@@ -70,7 +70,7 @@ impl Log for Once {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_was_proposed_is_counted_by_what_came_of_it_also_when_nobody_knows() {
+async fn proposals_are_counted_by_their_outcome_even_if_it_is_unknown() {
     let counters = Arc::new(Counters::default());
     let outcomes = vec![Ok(Applied::Changed), Err(Refusal::NoMesh)];
     let log = CountedLog {
@@ -107,7 +107,7 @@ async fn what_was_proposed_is_counted_by_what_came_of_it_also_when_nobody_knows(
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_a_lead_counts_and_knows_reads_back() {
+async fn a_leads_metrics_read_back() {
     let counters = Arc::new(Counters::default());
     counters.see(4);
     assert_eq!(exported(&counters)["weft_lead_snapshot_age_seconds"], []);

@@ -48,9 +48,9 @@ async fn a_lead_that_loses_its_disk_while_it_catches_up_begins_again() {
     };
     let mut group = Group::start(rule.clone()).await;
     group.done("a", Method::GET, "/v1/leads").await;
-    let wish = json!({ "name": "d", "address": SocketAddr::from(ADDRESS) });
+    let body = json!({ "name": "d", "address": SocketAddr::from(ADDRESS) });
     let (status, added) = group
-        .ask_for("a", Method::POST, "/v1/leads", wish.to_string())
+        .ask_for("a", Method::POST, "/v1/leads", body.to_string())
         .await;
     assert_eq!(status, StatusCode::OK, "{added}");
 

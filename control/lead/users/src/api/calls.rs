@@ -179,12 +179,16 @@ pub(super) fn take_place(
 }
 
 /// Resolves the instance to call, or explains why there is none.
-fn open(lead: &Lead, slot: &Slot, wish: CallOperation) -> Result<Opening, Refusal> {
-    lead.replica.read(|base| opening(base, slot, wish))
+fn open(lead: &Lead, slot: &Slot, operation: CallOperation) -> Result<Opening, Refusal> {
+    lead.replica.read(|base| opening(base, slot, operation))
 }
 
-fn opening(base: &KnowledgeBase, slot: &Slot, wish: CallOperation) -> Result<Opening, Refusal> {
-    let epoch = match &wish {
+fn opening(
+    base: &KnowledgeBase,
+    slot: &Slot,
+    operation: CallOperation,
+) -> Result<Opening, Refusal> {
+    let epoch = match &operation {
         CallOperation::Logs(query) => query.epoch,
         CallOperation::Exec(query) => query.epoch,
         CallOperation::PortForward(_) | CallOperation::Upload(_) => None,
@@ -228,12 +232,12 @@ fn opening(base: &KnowledgeBase, slot: &Slot, wish: CallOperation) -> Result<Ope
         ));
     }
     // An agent that is too old to know forwarders would run the command as root on its host.
-    if binding.template.runtime.external.is_some() && matches!(wish, CallOperation::Exec(_)) {
+    if binding.template.runtime.external.is_some() && matches!(operation, CallOperation::Exec(_)) {
         let problem = "is a forwarder, which takes no commands: run them in one of its callers";
         return Err(Refusal::field("instance", &slot.to_string(), problem));
     }
     let has_ended = matches!(binding.phase, Phase::Stopped | Phase::Refused);
-    if has_ended && matches!(wish, CallOperation::Exec(_)) {
+    if has_ended && matches!(operation, CallOperation::Exec(_)) {
         let reason = &binding.reason;
         return Err(Refusal::no_instance(
             format!("{slot} does not run in {cluster}: {reason}"),
@@ -243,7 +247,7 @@ fn opening(base: &KnowledgeBase, slot: &Slot, wish: CallOperation) -> Result<Ope
     Ok(Opening {
         cluster,
         instance: slot.at(epoch),
-        wish,
+        operation,
     })
 }
 

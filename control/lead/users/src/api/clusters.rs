@@ -70,16 +70,16 @@ pub(super) async fn state_facts(
     Path(name): Path<String>,
     body: JsonBody<StatementRequest>,
 ) -> Answer<StatementResult> {
-    let wish = json_body(body)?;
-    if wish.set.share.is_some() || wish.unset.contains(&Fact::Share) {
+    let payload = json_body(body)?;
+    if payload.set.share.is_some() || payload.unset.contains(&Fact::Share) {
         check_level(&lead, "a cluster's share", Feature::Sites.level())?;
     }
     let cluster: Name = parse_name("cluster", &name)?;
-    let request = key.request(format!("{wish:?}").as_bytes());
+    let request = key.request(format!("{payload:?}").as_bytes());
     let statement = Statement {
         cluster: cluster.clone(),
-        set: wish.set.into(),
-        unset: wish.unset,
+        set: payload.set.into(),
+        unset: payload.unset,
     };
     let command = Command::StateFacts(Box::new(statement));
     let Json(Changed { changed, index }) = change(&lead, &request, command).await?;
@@ -156,15 +156,15 @@ pub(super) async fn invite(
     State(lead): Shared,
     key: Key,
     Path(cluster): Path<String>,
-    wish: JsonBody<InvitationRequest>,
+    payload: JsonBody<InvitationRequest>,
 ) -> Answer<Changed> {
-    let wish = checked_invitation(wish)?;
-    let request = key.request(format!("{wish:?}").as_bytes());
+    let payload = checked_invitation(payload)?;
+    let request = key.request(format!("{payload:?}").as_bytes());
     let command = |cluster| Command::Invite {
         cluster,
-        sealed: wish.sealed,
-        hash: wish.hash,
-        lasts_ms: wish.minutes * 60_000,
+        sealed: payload.sealed,
+        hash: payload.hash,
+        lasts_ms: payload.minutes * 60_000,
     };
     ask(&lead, request, &cluster, command).await
 }
@@ -172,13 +172,17 @@ pub(super) async fn invite(
 pub(super) fn checked_invitation(
     body: JsonBody<InvitationRequest>,
 ) -> Result<InvitationRequest, Refusal> {
-    let wish = json_body(body)?;
-    if !(1..=MINUTES).contains(&wish.minutes) {
+    let request = json_body(body)?;
+    if !(1..=MINUTES).contains(&request.minutes) {
         let rule = format!("an invitation's lifetime must be 1 to {MINUTES} minutes");
-        return Err(Refusal::field("minutes", &wish.minutes.to_string(), rule));
+        return Err(Refusal::field(
+            "minutes",
+            &request.minutes.to_string(),
+            rule,
+        ));
     }
-    check_hash("hash", &wish.hash)?;
-    Ok(wish)
+    check_hash("hash", &request.hash)?;
+    Ok(request)
 }
 
 /// Withdraws a cluster's invitation.

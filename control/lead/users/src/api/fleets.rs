@@ -71,8 +71,8 @@ pub(super) async fn steer(
     Path((namespace, name)): Path<(String, String)>,
     body: JsonBody<FleetRequest>,
 ) -> Answer<Changed> {
-    let wish = json_body(body)?;
-    let step = match (wish.action, wish.revision) {
+    let request = json_body(body)?;
+    let step = match (request.action, request.revision) {
         (FleetAction::Rollback, revision) => FleetStep::RollBack(revision),
         (_, Some(revision)) => {
             let problem = "only a rollback takes a revision: leave it out";
@@ -94,7 +94,12 @@ pub(super) async fn steer(
         generation: None,
         step,
     };
-    change(&lead, &key.request(format!("{wish:?}").as_bytes()), command).await
+    change(
+        &lead,
+        &key.request(format!("{request:?}").as_bytes()),
+        command,
+    )
+    .await
 }
 
 /// Sets the values that fleets give a cluster's members. Those are updated at once, without waves.

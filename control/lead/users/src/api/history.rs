@@ -199,9 +199,9 @@ pub(super) async fn roll_back(
     scope: Scope,
     key: Key,
     Path(path): Path<(String, String, String)>,
-    wish: JsonBody<RollbackRequest>,
+    payload: JsonBody<RollbackRequest>,
 ) -> Answer<Changed> {
-    let RollbackRequest { revision } = json_body(wish)?;
+    let RollbackRequest { revision } = json_body(payload)?;
     let service = known(&lead, path).await?;
     if !scope.is_admin() {
         (lead.replica).read(|base| base.check_rollback(&service, revision))?;

@@ -53,19 +53,19 @@ pub(super) async fn create(
     Path(name): Path<String>,
     body: JsonBody<JoinStringRequest>,
 ) -> Answer<Changed> {
-    let wish = json_body(body)?;
-    let minutes = wish.minutes;
+    let payload = json_body(body)?;
+    let minutes = payload.minutes;
     if !(1..=MAX_DAYS * 24 * 60).contains(&minutes) {
         let rule = format!(
             "a lifetime of {minutes} minutes is out of range: use 1 minute to {MAX_DAYS} days"
         );
         return Err(Refusal::field("minutes", &minutes.to_string(), rule));
     }
-    let request = key.request(format!("{wish:?}").as_bytes());
-    if wish.stated.share.is_some() {
+    let request = key.request(format!("{payload:?}").as_bytes());
+    if payload.stated.share.is_some() {
         check_level(&lead, "a cluster's share", Feature::Sites.level())?;
     }
-    let mut facts = StatedFacts::from(wish.stated).with_safe_defaults();
+    let mut facts = StatedFacts::from(payload.stated).with_safe_defaults();
     facts.share.take_if(|_| {
         !lead
             .replica
@@ -73,9 +73,9 @@ pub(super) async fn create(
     });
     let invite = InviteMany {
         name: parse_name("name", &name)?,
-        hash: wish.hash,
+        hash: payload.hash,
         lasts_ms: minutes * 60_000,
-        uses: wish.uses,
+        uses: payload.uses,
         facts,
     };
     change(&lead, &request, Command::InviteMany(Box::new(invite))).await

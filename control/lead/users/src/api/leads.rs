@@ -230,9 +230,9 @@ async fn hand_over(lead: &Lead, asking: &Authorisation, name: Option<String>) ->
         None => "ask the leader to transfer leadership".to_owned(),
     };
     // Resolve the target first: the leader may change while the audit record is committed.
-    let wish = lead.transfer_request(name);
+    let transfer = lead.transfer_request(name);
     note(lead, &asking.caller.name, what).await?;
-    match lead.transfer(wish).await? {
+    match lead.transfer(transfer).await? {
         ask::Answer::Leader(leader) => Ok(Json(Drained { leader })),
         other => Err(unexpected(other)),
     }

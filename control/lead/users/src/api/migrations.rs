@@ -98,12 +98,12 @@ pub(super) async fn migrate(
     State(lead): Shared,
     asking: Authorisation,
     key: Key,
-    wish: JsonBody<MigrationRequest>,
+    payload: JsonBody<MigrationRequest>,
 ) -> Answer<Changed> {
-    let wish = json_body(wish)?;
-    let slot: Slot = parse_name("slot", &wish.slot)?;
+    let payload = json_body(payload)?;
+    let slot: Slot = parse_name("slot", &payload.slot)?;
     asking.within(slot.service.namespace.as_str())?;
-    let (to, node) = match wish.to.as_str() {
+    let (to, node) = match payload.to.as_str() {
         "" => (None, None),
         text if text.contains('/') => {
             let path: NodePath = text
@@ -113,15 +113,16 @@ pub(super) async fn migrate(
         }
         text => (Some(parse_name("to", text)?), None),
     };
-    let abandon = if wish.abandon_data { " abandon" } else { "" };
+    let abandon = if payload.abandon_data { " abandon" } else { "" };
     let request = key.request(
         format!(
             "{slot} {}{abandon}{}",
-            wish.to,
+            payload.to,
             String::from_iter(
-                wish.snapshot
+                payload
+                    .snapshot
                     .iter()
-                    .chain(&wish.copy)
+                    .chain(&payload.copy)
                     .map(|it| format!(" {it}"))
             )
         )
@@ -132,8 +133,8 @@ pub(super) async fn migrate(
     if let Some(outcomes) = request.recall(&lead, 1)? {
         return changed(outcomes, lead.replica.applied());
     }
-    if let Some(text) = &wish.copy {
-        if to.is_some() || wish.snapshot.is_some() {
+    if let Some(text) = &payload.copy {
+        if to.is_some() || payload.snapshot.is_some() {
             return Err(Refusal::field(
                 "copy",
                 text,
@@ -151,15 +152,15 @@ pub(super) async fn migrate(
             node.is_some() || Some(&it.cluster) != to.as_ref() || copies::is_split(base, &slot)
         })
     });
-    if wish.snapshot.is_some() || leaves_data && !wish.abandon_data {
+    if payload.snapshot.is_some() || leaves_data && !payload.abandon_data {
         let key = weft_lead_authority::random::<32>()
-            .map_err(|error| Refusal::field("slot", &wish.slot, error))?;
+            .map_err(|error| Refusal::field("slot", &payload.slot, error))?;
         let start = StartTransfer {
             slot,
             cluster: to,
             node,
-            limits: limits(&wish)?,
-            snapshot: wish.snapshot,
+            limits: limits(&payload)?,
+            snapshot: payload.snapshot,
             key: Value::new(&key),
             rationale: None,
         };
@@ -171,7 +172,7 @@ pub(super) async fn migrate(
             || data::has_image_volumes(base, &slot)
             || data::has_own_host_path(base, &slot.service)
     });
-    if let (Some(cluster), Some(_), true) = (&to, &node, wish.abandon_data && has_data) {
+    if let (Some(cluster), Some(_), true) = (&to, &node, payload.abandon_data && has_data) {
         let to = CopyName {
             cluster: cluster.clone(),
             node,
@@ -182,11 +183,11 @@ pub(super) async fn migrate(
     let to = to.filter(|_| node.is_none()).ok_or_else(|| {
         Refusal::field(
             "to",
-            &wish.to,
+            &payload.to,
             "is not a cluster, and only a replica with volumes takes a node: name a cluster",
         )
     })?;
-    if wish.abandon_data && has_data {
+    if payload.abandon_data && has_data {
         return change(&lead, &request, Command::MoveWithoutData { slot, to }).await;
     }
     let now = lead.clock.now_ms();
@@ -226,26 +227,26 @@ async fn measure_limits(lead: &Lead, slot: &Slot, to: &Name) -> Result<(), Refus
 }
 
 /// Checks the fields about volumes.
-fn limits(wish: &MigrationRequest) -> Result<TransferLimits, Refusal> {
+fn limits(request: &MigrationRequest) -> Result<TransferLimits, Refusal> {
     let is_snapshot = |it: &String| {
         it == "latest"
             || (8..=64).contains(&it.len()) && it.bytes().all(|it| it.is_ascii_hexdigit())
     };
-    if let Some(text) = wish.snapshot.as_ref().filter(|it| !is_snapshot(it)) {
+    if let Some(text) = request.snapshot.as_ref().filter(|it| !is_snapshot(it)) {
         return Err(Refusal::field(
             "snapshot",
             text,
             "is no snapshot: write latest, or an ID that restic snapshots lists",
         ));
     }
-    if let Some(bps) = wish.bandwidth_bps.filter(|it| *it < 100_000) {
+    if let Some(bps) = request.bandwidth_bps.filter(|it| *it < 100_000) {
         return Err(Refusal::field(
             "bandwidth_bps",
             &bps.to_string(),
             "is too little: use at least 100kbps, or leave it out",
         ));
     }
-    let max_pause_s = wish
+    let max_pause_s = request
         .max_pause_s
         .unwrap_or(TransferLimits::default().max_pause_s);
     if !(1..=86_400).contains(&max_pause_s) {
@@ -256,9 +257,9 @@ fn limits(wish: &MigrationRequest) -> Result<TransferLimits, Refusal> {
         ));
     }
     Ok(TransferLimits {
-        bandwidth_bps: wish.bandwidth_bps.unwrap_or(0),
+        bandwidth_bps: request.bandwidth_bps.unwrap_or(0),
         max_pause_s,
-        any_platform: wish.any_platform,
+        any_platform: request.any_platform,
     })
 }
 

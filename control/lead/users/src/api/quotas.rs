@@ -68,21 +68,21 @@ pub(super) async fn set(
     State(lead): Shared,
     key: Key,
     Path(name): Path<String>,
-    wish: JsonBody<Amounts>,
+    payload: JsonBody<Amounts>,
 ) -> Answer<Changed> {
-    let wish = json_body(wish)?;
+    let payload = json_body(payload)?;
     let quota = access::Quota {
-        applications: wish.applications,
-        instances: wish.instances,
-        cpu: amount("cpu", wish.cpu.as_deref())?,
-        memory: amount("memory", wish.memory.as_deref())?,
-        gpus: wish.gpus,
+        applications: payload.applications,
+        instances: payload.instances,
+        cpu: amount("cpu", payload.cpu.as_deref())?,
+        memory: amount("memory", payload.memory.as_deref())?,
+        gpus: payload.gpus,
     };
     let command = Command::SetQuota {
         namespace: namespace(&name)?,
         quota,
     };
-    let request = key.request(format!("{wish:?}").as_bytes());
+    let request = key.request(format!("{payload:?}").as_bytes());
     change(&lead, &request, command).await
 }
 

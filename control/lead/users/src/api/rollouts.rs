@@ -79,9 +79,9 @@ pub(super) async fn scale(
     State(lead): Shared,
     key: Key,
     Path(path): Path<(String, String, String)>,
-    wish: JsonBody<ScaleRequest>,
+    payload: JsonBody<ScaleRequest>,
 ) -> Answer<Changed> {
-    let ScaleRequest { replicas } = json_body(wish)?;
+    let ScaleRequest { replicas } = json_body(payload)?;
     let service = known(&lead, path).await?;
     let request = key.request(replicas.to_string().as_bytes());
     change(&lead, &request, Command::Scale { service, replicas }).await

@@ -181,7 +181,7 @@ async fn change_sites(
     scope: &Scope,
     request: Request,
     path: &(String, String),
-    wish: SiteChange,
+    site_change: SiteChange,
 ) -> Answer<Changed> {
     check_level(lead, "a secret for each site", Feature::SiteSecrets.level())?;
     let (namespace, name) = names(path)?;
@@ -192,7 +192,7 @@ async fn change_sites(
         Command::ChangeSiteSecret {
             namespace,
             name,
-            change: wish,
+            change: site_change,
         },
     )
     .await
@@ -255,8 +255,15 @@ pub(super) async fn set_for_site(
     if !lead.replica.read(is_known) {
         return Err(control_state::outcome::Refusal::UnknownCluster(site).into());
     }
-    let wish = SiteChange::Set(site, value);
-    change_sites(&lead, &scope, key.request(&body), &(namespace, name), wish).await
+    let site_change = SiteChange::Set(site, value);
+    change_sites(
+        &lead,
+        &scope,
+        key.request(&body),
+        &(namespace, name),
+        site_change,
+    )
+    .await
 }
 
 /// Deletes one cluster's value. Its members get the shared or the generated one again.
@@ -270,6 +277,13 @@ pub(super) async fn remove_for_site(
     key: Key,
     Path((namespace, name, site)): Path<(String, String, String)>,
 ) -> Answer<Changed> {
-    let wish = SiteChange::Delete(parse_name("cluster", &site)?);
-    change_sites(&lead, &scope, key.request(b""), &(namespace, name), wish).await
+    let site_change = SiteChange::Delete(parse_name("cluster", &site)?);
+    change_sites(
+        &lead,
+        &scope,
+        key.request(b""),
+        &(namespace, name),
+        site_change,
+    )
+    .await
 }

@@ -52,25 +52,25 @@ pub(super) async fn tokens(State(lead): Shared, query: Read) -> Answer<List<Toke
 pub(super) async fn create_token(
     State(lead): Shared,
     key: Key,
-    wish: JsonBody<TokenRequest>,
+    payload: JsonBody<TokenRequest>,
 ) -> Answer<Changed> {
-    let wish = json_body(wish)?;
-    let access: Access = wish
+    let payload = json_body(payload)?;
+    let access: Access = payload
         .access
         .parse()
-        .map_err(|error| Refusal::field("access", &wish.access, error))?;
-    if !(1..=DAYS).contains(&wish.days) {
+        .map_err(|error| Refusal::field("access", &payload.access, error))?;
+    if !(1..=DAYS).contains(&payload.days) {
         let rule = format!("a token's lifetime must be 1 to {DAYS} days");
-        return Err(Refusal::field("days", &wish.days.to_string(), rule));
+        return Err(Refusal::field("days", &payload.days.to_string(), rule));
     }
-    check_hash("hash", &wish.hash)?;
+    check_hash("hash", &payload.hash)?;
     let command = Command::CreateToken {
-        name: name(&wish.name)?,
-        hash: wish.hash.clone(),
+        name: name(&payload.name)?,
+        hash: payload.hash.clone(),
         access: access.to_string(),
-        lasts_ms: wish.days * DAY_MS,
+        lasts_ms: payload.days * DAY_MS,
     };
-    let request = key.request(format!("{wish:?}").as_bytes());
+    let request = key.request(format!("{payload:?}").as_bytes());
     change(&lead, &request, command).await
 }
 
@@ -122,14 +122,14 @@ pub(super) async fn revocations(State(lead): Shared, query: Read) -> Answer<List
 pub(super) async fn revoke(
     State(lead): Shared,
     key: Key,
-    wish: JsonBody<RevocationRequest>,
+    payload: JsonBody<RevocationRequest>,
 ) -> Answer<RevocationResult> {
-    let wish = json_body(wish)?;
-    let holder: Identity = wish
+    let payload = json_body(payload)?;
+    let holder: Identity = payload
         .holder
         .parse()
-        .map_err(|error| Refusal::field("holder", &wish.holder, error))?;
-    if let Some(certificate) = &wish.certificate {
+        .map_err(|error| Refusal::field("holder", &payload.holder, error))?;
+    if let Some(certificate) = &payload.certificate {
         check_hash("certificate", certificate)?;
     }
     let mesh = lead
@@ -137,25 +137,25 @@ pub(super) async fn revoke(
         .read(|base| base.meta().mesh().map(|mesh| mesh.name.clone()));
     if mesh.is_some_and(|mesh| mesh != holder.mesh) {
         let rule = "belongs to another mesh";
-        return Err(Refusal::field("holder", &wish.holder, rule));
+        return Err(Refusal::field("holder", &payload.holder, rule));
     }
     let is_member = |name: &str| lead.members().iter().any(|member| member.name == name);
     if let Role::Lead { name } = &holder.role
-        && wish.certificate.is_none()
+        && payload.certificate.is_none()
         && is_member(name)
     {
         let rule = format!(
             "{name} is a member of the Raft group, and would be locked out: remove it first (weft lead remove), or give it a new certificate and revoke the old one by its file"
         );
-        return Err(Refusal::field("holder", &wish.holder, rule));
+        return Err(Refusal::field("holder", &payload.holder, rule));
     }
     let command = Command::RevokeCertificate {
         holder: holder.holder(),
-        certificate: wish.certificate.clone(),
+        certificate: payload.certificate.clone(),
     };
-    let request = key.request(format!("{wish:?}").as_bytes());
+    let request = key.request(format!("{payload:?}").as_bytes());
     // The revocation ends the records that this reads.
-    let aftermath = match wish.certificate {
+    let aftermath = match payload.certificate {
         Some(_) => RevocationResult::default(),
         None => lead.replica.read(|base| aftermath::of(base, &holder)),
     };

@@ -74,7 +74,7 @@ pub(super) async fn watch(
         scope: Some(scope).filter(|it| it.is_confined && kind != Kind::Nodes),
         watcher,
         first: Some(first.into_iter()),
-        told: from,
+        resume_from: from,
         is_over: false,
         _place: place,
     };
@@ -121,7 +121,7 @@ struct WatchStream {
     /// The rest of the initial listing.
     first: Option<vec::IntoIter<Line>>,
     /// The revision from which the watcher can resume.
-    told: Option<Revision>,
+    resume_from: Option<Revision>,
     is_over: bool,
     _place: Option<KeyedPermit<String>>,
 }
@@ -135,7 +135,7 @@ impl WatchStream {
             self.is_over = true;
             let mut text = Vec::new();
             let end = WatchEvent::<Item>::End {
-                from: self.told,
+                from: self.resume_from,
                 problem: refusal.into(),
             };
             watches::write(&mut text, &end);
@@ -162,7 +162,7 @@ impl WatchStream {
                 return Ok(self.begin(first));
             }
             if let Some(step) = self.watcher.take().map_err(|CutOff| self.cut_off())? {
-                self.told = Some(self.watcher.at());
+                self.resume_from = Some(self.watcher.at());
                 return Ok(step);
             }
             if Instant::now() >= quiet {
@@ -200,7 +200,7 @@ impl WatchStream {
 
     fn bookmark(&mut self, mut text: Vec<u8>) -> Bytes {
         let revision = self.watcher.at();
-        self.told = Some(revision);
+        self.resume_from = Some(revision);
         watches::write(&mut text, &WatchEvent::<Item>::Bookmark { revision });
         text.into()
     }
@@ -210,7 +210,7 @@ impl WatchStream {
         if at.incarnation == now.incarnation {
             return Refusal::too_slow(at, now);
         }
-        self.told = None;
+        self.resume_from = None;
         Refusal::other_incarnation(at, now)
     }
 }

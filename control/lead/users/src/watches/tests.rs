@@ -39,7 +39,7 @@ impl WatchedReplica {
     fn new(watches: Watches) -> Self {
         let watches = Arc::new(watches);
         let observer = watches.clone();
-        let replica = Replica::new(move |base| observer.tell(base));
+        let replica = Replica::new(move |base| observer.record_changes(base));
         Self { replica, watches }
     }
 }
@@ -293,7 +293,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 64, ..ProptestConfig::default() })]
 
     #[test]
-    fn what_is_told_is_what_a_list_shows_from_whatever_revision_and_at_whatever_lead(
+    fn a_watch_matches_a_list_from_whatever_revision_and_at_whatever_lead(
         events in prop::collection::vec(event(), 1..60),
         left in any::<prop::sample::Index>(),
     ) {

@@ -158,7 +158,7 @@ fn every_record_that_changed_is_found_and_named() {
 }
 
 #[test]
-fn what_is_missing_is_found() {
+fn a_missing_record_is_detected() {
     type Change =
         fn(&mut Table<'_, u64, &'static [u8]>, &mut Table<'_, &'static str, &'static [u8]>);
     fn gone(values: &mut Table<'_, &'static str, &'static [u8]>, key: &str) {

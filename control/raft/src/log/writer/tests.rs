@@ -205,7 +205,7 @@ async fn entries_are_written_first_where_somebody_may_count_on_this_disk_alone()
 }
 
 #[tokio::test]
-async fn what_follows_a_write_that_failed_is_not_written_and_never_counts() {
+async fn entries_after_a_failed_write_are_not_written_and_never_count() {
     let bench = LogFixture::new();
     let mut log = bench.log(&[&[1, 2, 3]], Vote::new_committed(5, OWN)).await;
     bench.held.fails.store(true, Ordering::Relaxed);

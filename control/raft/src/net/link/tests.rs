@@ -154,7 +154,7 @@ async fn entries_go_once_and_heartbeats_pass_them() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_is_answered_in_time_is_asked_once() {
+async fn a_message_that_is_answered_in_time_is_sent_once() {
     let follower = SlowFollower::new(Duration::from_millis(100), Some(7));
     let mut link = link(&follower);
     for (message, want) in [
@@ -295,7 +295,7 @@ async fn a_stream_begins_where_the_logs_agree() {
 }
 
 #[test]
-fn what_is_larger_may_take_longer() {
+fn a_larger_message_may_take_longer() {
     for (size, want) in [
         (0, 250),
         (16 << 10, 1_250),

@@ -52,8 +52,8 @@ use crate::{
 };
 
 /// Milliseconds from an agent's endpoint report to the last affected table: all changes, and the 99th percentile.
-const TOLD: &str = "told";
-pub(crate) const TOLD_P99: &str = "told_p99";
+const PROPAGATION: &str = "told";
+pub(crate) const PROPAGATION_P99: &str = "told_p99";
 /// Agents that were sent something for a change that does not concern them, and tables of such nodes.
 pub(crate) const UNCONCERNED: &str = "unconcerned_agents";
 const UNCONCERNED_TABLES: &str = "unconcerned_tables";
@@ -73,7 +73,7 @@ const WRITERS: usize = 16;
 const PATIENCE: Duration = Duration::from_secs(600);
 const LOOK: Duration = Duration::from_millis(250);
 /// Interval between progress lines.
-const SAID: Duration = Duration::from_secs(10);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 /// The streams must be idle this long before the changes begin.
 const QUIET: Duration = Duration::from_secs(2);
 /// Timeout for agents to reconnect.
@@ -112,7 +112,7 @@ pub(crate) struct Agents {
 }
 
 /// The agents; stopped on drop.
-struct Fleet {
+struct AgentPool {
     agents: Vec<Agent>,
     changes: Changes,
     _tasks: JoinSet<()>,
@@ -159,27 +159,27 @@ impl Agents {
     ) -> Result<()> {
         // No IPv4: its address space suffices for only about 4,000 full nodes.
         let mut leads = Leads::start(binaries, data, &["--no-ipv4"], LeadHosts::here()?).await?;
-        let mut fleet =
-            Fleet::start((shape.clusters, shape.nodes), Profile::Uniform, &leads).await?;
+        let mut pool =
+            AgentPool::start((shape.clusters, shape.nodes), Profile::Uniform, &leads).await?;
         let filling = Instant::now();
         let limit = Duration::from_secs(self.fill);
-        timeout(limit, fill(shape, &leads, &fleet.agents))
+        timeout(limit, fill(shape, &leads, &pool.agents))
             .await
             .with_context(|| format!("the mesh is not filled after {limit:?}"))??;
-        fleet.changes.rest(QUIET, limit).await?;
+        pool.changes.rest(QUIET, limit).await?;
         push(
             figures,
             (WEFT, FILLED),
             "s",
             ms(filling.elapsed()) / 1_000.0,
         );
-        self.change(shape, &leads, &mut fleet, figures).await?;
+        self.change(shape, &leads, &mut pool, figures).await?;
         for restart in 0..self.restarts {
-            let (serves, back) = fall(&mut leads, restart, &fleet.agents).await?;
+            let (serves, back) = fall(&mut leads, restart, &pool.agents).await?;
             push(figures, (WEFT, SERVES), "ms", ms(serves));
             push(figures, (WEFT, BACK), "ms", ms(back));
             eprintln!("lead {} of {} restarted", restart + 1, self.restarts);
-            fleet.changes.rest(QUIET, limit).await?;
+            pool.changes.rest(QUIET, limit).await?;
         }
         Ok(())
     }
@@ -188,22 +188,27 @@ impl Agents {
         &self,
         shape: &Shape,
         leads: &Leads,
-        fleet: &mut Fleet,
+        pool: &mut AgentPool,
         figures: &mut Figures,
     ) -> Result<()> {
         let leader = leads.group.pids()[leads.leader().await?];
         let mut times = Vec::new();
         for turn in 0..self.changes {
-            let told = fleet.changes.one((shape, turn), &fleet.agents).await?;
-            times.push(told.time);
-            push(figures, (WEFT, TOLD), "ms", ms(told.time));
-            push(figures, (WEFT, UNCONCERNED), "", told.agents as f64);
-            push(figures, (WEFT, UNCONCERNED_TABLES), "", told.tables as f64);
+            let propagation = pool.changes.one((shape, turn), &pool.agents).await?;
+            times.push(propagation.time);
+            push(figures, (WEFT, PROPAGATION), "ms", ms(propagation.time));
+            push(figures, (WEFT, UNCONCERNED), "", propagation.agents as f64);
+            push(
+                figures,
+                (WEFT, UNCONCERNED_TABLES),
+                "",
+                propagation.tables as f64,
+            );
             push(figures, (WEFT, LEADER_RSS), "MiB", memory(leader, "VmRSS")?);
         }
         times.sort();
         let rank = (times.len() * 99).div_ceil(100);
-        push(figures, (WEFT, TOLD_P99), "ms", ms(times[rank - 1]));
+        push(figures, (WEFT, PROPAGATION_P99), "ms", ms(times[rank - 1]));
         push(
             figures,
             (WEFT, LEADER_PEAK),
@@ -214,7 +219,7 @@ impl Agents {
     }
 }
 
-impl Fleet {
+impl AgentPool {
     /// Starts the agents and waits until each is welcomed.
     async fn start(
         (clusters, nodes): (usize, usize),
@@ -236,15 +241,15 @@ impl Fleet {
                 &mut tasks,
             )?);
         }
-        let fleet = Self {
+        let pool = Self {
             agents,
             changes,
             _tasks: tasks,
             _end: shutdown.drop_guard(),
         };
-        all_up(&fleet.agents).await?;
+        all_up(&pool.agents).await?;
         eprintln!("{clusters} agents are connected");
-        Ok(fleet)
+        Ok(pool)
     }
 }
 
@@ -252,14 +257,14 @@ impl Fleet {
 async fn fill(shape: &Shape, leads: &Leads, agents: &[Agent]) -> Result<()> {
     let wanted = shape.endpoints() * shape.clusters;
     let watch = async {
-        let mut said = Instant::now();
+        let mut printed_at = Instant::now();
         loop {
             let attached: usize = agents.iter().map(Agent::attached).sum();
             if attached == wanted {
                 return Ok(());
             }
-            if said.elapsed() >= SAID {
-                said = Instant::now();
+            if printed_at.elapsed() >= PROGRESS_INTERVAL {
+                printed_at = Instant::now();
                 eprintln!("{attached} of {wanted} endpoints");
             }
             sleep(LOOK).await;
@@ -268,8 +273,8 @@ async fn fill(shape: &Shape, leads: &Leads, agents: &[Agent]) -> Result<()> {
     let clusters = shape.clusters;
     let goals = (0..shape.applications())
         .flat_map(|application| (0..clusters).map(move |cluster| (cluster, application)));
-    let doors = leads.doors();
-    let connections = try_join_all(doors.iter().map(MemberEndpoint::open)).await?;
+    let endpoints = leads.endpoints();
+    let connections = try_join_all(endpoints.iter().map(MemberEndpoint::open)).await?;
     let connections = &connections;
     let apply = stream::iter(goals.enumerate())
         .map(|(turn, (cluster, application))| {
@@ -298,7 +303,7 @@ async fn apply(connection: &Connection, goal: String) -> Result<()> {
 
 /// Kills and restarts a lead. Returns the time until it serves, and until all agents have reconnected.
 async fn fall(leads: &mut Leads, number: usize, agents: &[Agent]) -> Result<(Duration, Duration)> {
-    let number = number % leads.doors().len();
+    let number = number % leads.endpoints().len();
     let before: Vec<usize> = agents.iter().map(|it| it.welcomes().parted).collect();
     let killed = Instant::now();
     leads.group.kill(number);

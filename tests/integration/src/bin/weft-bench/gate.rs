@@ -250,7 +250,7 @@ const DRAINED: Gate = weft(
 /// `bench agents`, at its default size.
 pub(crate) const AGENTS: &[Gate] = &[
     weft(
-        agents::TOLD_P99,
+        agents::PROPAGATION_P99,
         GateBaseline::Nothing,
         Bound::AtMost(300.0),
     ),
@@ -468,7 +468,7 @@ mod tests {
     }
 
     #[test]
-    fn what_must_never_be_more_is_judged_by_its_worst_round() {
+    fn a_hard_limit_is_judged_by_the_worst_round() {
         for (worst, passes) in [(1_500.0, true), (1_500.1, false)] {
             let mut figures = Figures::default();
             let series = Series {

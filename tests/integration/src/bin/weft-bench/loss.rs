@@ -54,7 +54,7 @@ pub(crate) struct Loss {
 }
 
 /// The clusters; stopped on drop.
-struct Fleet {
+struct AgentPool {
     agents: Vec<Agent>,
     credentials: Vec<PathBuf>,
     common: Common,
@@ -81,48 +81,48 @@ impl Loss {
 
 async fn lose(binaries: &Path, data: &Path, rounds: u32, figures: &mut Figures) -> Result<()> {
     let leads = Leads::start(binaries, data, &[], LeadHosts::here()?).await?;
-    let mut fleet = Fleet::start(&leads).await?;
-    let connection = leads.doors()[0].open().await?;
+    let mut pool = AgentPool::start(&leads).await?;
+    let connection = leads.endpoints()[0].open().await?;
     let goal = Bytes::from(goal());
     let asked = request("POST", "/v1/applications", "application/yaml", goal);
     check(&connection.ask(asked).await?)?;
     for round in 1..=rounds {
         let mut silent = BTreeSet::new();
         for (service, _) in SERVICES {
-            silent.insert(fleet.holder(service, &BTreeSet::new()).await?);
+            silent.insert(pool.holder(service, &BTreeSet::new()).await?);
         }
         let fell = Instant::now();
         for number in &silent {
-            fleet.agents[*number].fall_silent();
+            pool.agents[*number].fall_silent();
         }
-        let [web, db] = SERVICES.map(|(service, _)| fleet.bound(service, &silent, fell));
+        let [web, db] = SERVICES.map(|(service, _)| pool.bound(service, &silent, fell));
         let (web, db) = tokio::try_join!(web, db)?;
         for ((_, metric), took) in SERVICES.into_iter().zip([web, db]) {
             push(figures, (WEFT, metric), "ms", ms(took));
         }
         eprintln!("loss {round} of {rounds}: {web:.1?}, writers: one {db:.1?}");
-        fleet.bring_back(&silent).await?;
+        pool.bring_back(&silent).await?;
     }
     Ok(())
 }
 
-impl Fleet {
+impl AgentPool {
     async fn start(leads: &Leads) -> Result<Self> {
         let credentials = (0..CLUSTERS).map(|number| leads.agent(&cluster_name(number)));
-        let mut fleet = Self {
+        let mut pool = Self {
             agents: Vec::new(),
             credentials: credentials.collect::<Result<_>>()?,
             common: Common::new(leads, CancellationToken::new()).0,
             tasks: JoinSet::new(),
         };
         for number in 0..CLUSTERS {
-            let agent = fleet.agent(number)?;
-            fleet.agents.push(agent);
+            let agent = pool.agent(number)?;
+            pool.agents.push(agent);
         }
-        for agent in &fleet.agents {
+        for agent in &pool.agents {
             agent.is_up().await?;
         }
-        Ok(fleet)
+        Ok(pool)
     }
 
     fn agent(&mut self, number: usize) -> Result<Agent> {

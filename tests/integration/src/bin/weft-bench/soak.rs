@@ -144,7 +144,7 @@ impl Soak {
         let mut writers = JoinSet::new();
         for number in 0..WRITERS {
             let writer = Writer {
-                door: leads.doors()[number as usize % NAMES.len()].clone(),
+                endpoint: leads.endpoints()[number as usize % NAMES.len()].clone(),
                 name: format!("s{number:02}"),
                 minute,
                 pace: Duration::from_secs(1) * WRITERS / self.rate,
@@ -162,7 +162,7 @@ impl Soak {
 }
 
 struct Writer {
-    door: MemberEndpoint,
+    endpoint: MemberEndpoint,
     name: String,
     minute: u64,
     pace: Duration,
@@ -170,7 +170,7 @@ struct Writer {
 
 impl Writer {
     async fn run(self, begin: Instant, end: Instant) -> Result<Vec<Duration>> {
-        let connection = self.door.open().await?;
+        let connection = self.endpoint.open().await?;
         sleep_until(begin.into()).await;
         let mut pace = interval(self.pace);
         pace.set_missed_tick_behavior(MissedTickBehavior::Burst);

@@ -8,7 +8,7 @@ use std::{
 };
 
 use serde_json::Value;
-use weft_rig::command::{capture, filter, said, text};
+use weft_rig::command::{capture, filter, stdout_of, text};
 use weft_tests::{Netns, binary, live_maps::LiveMaps};
 
 pub(super) const LEAD: &str = "lead-a";
@@ -55,11 +55,11 @@ impl Lab {
     pub(super) fn apply(&self, goal: &Value) {
         let path = self.dir.join("goal.json");
         fs::write(&path, goal.to_string()).unwrap();
-        said(self.weft("apply --wait --no-trial -f").arg(path)).unwrap();
+        stdout_of(self.weft("apply --wait --no-trial -f").arg(path)).unwrap();
     }
 
     pub(super) fn get(&self, kind: &str) -> Vec<Value> {
-        let list = said(&mut self.weft(&format!("get {kind} -o json"))).unwrap();
+        let list = stdout_of(&mut self.weft(&format!("get {kind} -o json"))).unwrap();
         let mut list: Value = serde_json::from_str(&list).unwrap();
         serde_json::from_value(list["items"].take()).unwrap()
     }
@@ -96,7 +96,7 @@ impl Drop for Lab {
                 eprintln!("{}:\n{log}", path.display());
             }
         }
-        if let Err(error) = said(&mut self.command("down")) {
+        if let Err(error) = stdout_of(&mut self.command("down")) {
             eprintln!("{error:#}");
         }
     }

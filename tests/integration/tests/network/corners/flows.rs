@@ -267,9 +267,9 @@ fn a_port_in_time_wait_at_the_backend_is_used_again_at_once() {
             let late = (0..ROUNDS).filter(|_| {
                 let watch = Stopwatch::start();
                 let mut stream = connection_from(&stage.client.netns, from, to).unwrap();
-                let mut said = String::new();
-                stream.read_to_string(&mut said).unwrap();
-                assert_eq!(said, "gone\n");
+                let mut received = String::new();
+                stream.read_to_string(&mut received).unwrap();
+                assert_eq!(received, "gone\n");
                 watch.had() >= AT_ONCE
             });
             // Tolerate occasional stalls; a SYN retransmission would delay every round.

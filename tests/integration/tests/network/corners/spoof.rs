@@ -361,13 +361,17 @@ fn nobody_enters_the_mesh_from_the_underlay_or_an_unattached_pod_by_a_mesh_addre
     let foreign = both("192.0.2.9", "2001:db8:bad::9");
     let sources = [here, pod.addresses(), far.addresses(), balanced(6), foreign];
     let targets = [balanced(5), balanced(6), pod.addresses(), far.addresses()];
-    let door = mac_of(&node.netns, &plain.primary_link);
+    let host_mac = mac_of(&node.netns, &plain.primary_link);
     for source in sources {
         for target in targets {
             for (from, to) in source.into_iter().zip(target) {
                 let packet = Packet::udp((from, PORT), (to, DNS), MARKER.as_bytes()).bytes();
                 let kind = kind_of(&packet);
-                raw::send(&plain.netns, "eth0", &ethernet(door, NOBODY, kind, &packet));
+                raw::send(
+                    &plain.netns,
+                    "eth0",
+                    &ethernet(host_mac, NOBODY, kind, &packet),
+                );
                 let frame = ethernet(mac_of(&node.netns, "side"), NOBODY, kind, &packet);
                 raw::send(&neighbour, "eth0", &frame);
             }
@@ -405,8 +409,8 @@ fn a_peer_reaches_only_local_endpoints_and_only_from_its_own() {
         mesh.node_mut(number).kill();
     }
     let (node, peer) = (mesh.node(1), mesh.node(2));
-    believe(node, peer, &[]);
-    believe(peer, node, &[mesh.node(3)]);
+    widen_allowed_ips(node, peer, &[]);
+    widen_allowed_ips(peer, node, &[mesh.node(3)]);
     let send = |packet: &[u8]| tunnel.send(packet);
     let (own, target) = (bad.addresses(), pod.addresses());
     let here = node_addresses(node);
@@ -492,7 +496,7 @@ fn a_peer_reaches_only_local_endpoints_and_only_from_its_own() {
 }
 
 /// Widens the allowed IPs of `peer` on `node` to everything except the addresses of `others`.
-fn believe(node: &Node, peer: &Node, others: &[&Node]) {
+fn widen_allowed_ips(node: &Node, peer: &Node, others: &[&Node]) {
     let config = Config {
         name: node.tunnel_device(),
         state: node.path("state"),

@@ -24,9 +24,9 @@ use weft_identity::Credentials;
 pub(crate) struct Agent {
     pub(crate) address: SocketAddr,
     /// Messages from nodes.
-    pub(crate) said: mpsc::UnboundedReceiver<FromNode>,
+    pub(crate) from_node: mpsc::UnboundedReceiver<FromNode>,
     /// Messages to the node of the current or next stream.
-    pub(crate) tell: mpsc::Sender<Result<ToNode, Status>>,
+    pub(crate) to_node: mpsc::Sender<Result<ToNode, Status>>,
     /// TLS handshakes that failed.
     pub(crate) refused: mpsc::UnboundedReceiver<io::Error>,
     tasks: [JoinHandle<()>; 2],
@@ -41,8 +41,8 @@ impl Drop for Agent {
 }
 
 struct FakeNodeService {
-    said: mpsc::UnboundedSender<FromNode>,
-    told: Mutex<Option<mpsc::Receiver<Result<ToNode, Status>>>>,
+    from_node: mpsc::UnboundedSender<FromNode>,
+    outbound: Mutex<Option<mpsc::Receiver<Result<ToNode, Status>>>>,
 }
 
 #[tonic::async_trait]
@@ -54,17 +54,17 @@ impl NodeDoor for FakeNodeService {
         request: Request<Streaming<FromNode>>,
     ) -> Result<Response<Self::FollowStream>, Status> {
         let mut words = request.into_inner();
-        let said = self.said.clone();
+        let from_node = self.from_node.clone();
         tokio::spawn(async move {
             while let Some(Ok(word)) = words.next().await {
-                if said.send(word).is_err() {
+                if from_node.send(word).is_err() {
                     return;
                 }
             }
         });
-        let told = self.told.lock().await.take();
-        let told = told.ok_or_else(|| Status::unavailable("one stream per door"))?;
-        Ok(Response::new(Box::pin(ReceiverStream::new(told))))
+        let outbound = self.outbound.lock().await.take();
+        let outbound = outbound.ok_or_else(|| Status::unavailable("one stream per door"))?;
+        Ok(Response::new(Box::pin(ReceiverStream::new(outbound))))
     }
 }
 
@@ -84,23 +84,23 @@ impl Agent {
         .await
         .unwrap();
         let address = listener.local_addr().unwrap();
-        let (said_sender, said) = mpsc::unbounded_channel();
-        let (tell, told) = mpsc::channel(8);
+        let (from_node_sender, from_node) = mpsc::unbounded_channel();
+        let (to_node, outbound) = mpsc::channel(8);
         let (refused_sender, refused) = mpsc::unbounded_channel();
         let (streams, incoming) = mpsc::channel::<io::Result<DuplexStream>>(8);
-        let door = FakeNodeService {
-            said: said_sender,
-            told: Mutex::new(Some(told)),
+        let service = FakeNodeService {
+            from_node: from_node_sender,
+            outbound: Mutex::new(Some(outbound)),
         };
         let serving = Server::builder()
-            .add_service(NodeDoorServer::new(door))
+            .add_service(NodeDoorServer::new(service))
             .serve_with_incoming(ReceiverStream::new(incoming));
         let serving = tokio::spawn(async move { serving.await.unwrap() });
         let accepting = tokio::spawn(accept(listener, tls, streams, refused_sender));
         Self {
             address,
-            said,
-            tell,
+            from_node,
+            to_node,
             refused,
             tasks: [serving, accepting],
         }

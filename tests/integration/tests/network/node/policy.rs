@@ -323,7 +323,7 @@ fn relay(netns: &Netns, late: Duration) -> TunnelPath {
 
 #[test]
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
-fn what_is_measured_through_the_tunnel_decides_what_is_close_and_close_enough() {
+fn round_trips_through_the_tunnel_decide_what_is_close_and_close_enough() {
     let late = Duration::from_millis(40);
     let mut mesh = Mesh::start_by("far", |netns| relay(netns, late), [100, 50]);
     mesh.wait_connected();

@@ -68,22 +68,22 @@ impl NodeWithAgent {
         }
     }
 
-    fn tell(&self, table: Table) {
+    fn send_table(&self, table: Table) {
         self.say(ToNode::Table(Box::new(table)));
     }
 
     /// Sends a message to the node.
     pub(crate) fn say(&self, word: ToNode) {
-        let told = self.agent.tell.send(Ok(word));
-        self.runtime.block_on(told).unwrap();
+        let sending = self.agent.to_node.send(Ok(word));
+        self.runtime.block_on(sending).unwrap();
     }
 
     /// Returns the next message that `wanted` accepts.
     fn hear<T>(&mut self, wanted: impl Fn(FromNode) -> Option<T>) -> T {
-        let said = &mut self.agent.said;
+        let from_node = &mut self.agent.from_node;
         let heard = async {
             loop {
-                if let Some(found) = wanted(said.recv().await.unwrap()) {
+                if let Some(found) = wanted(from_node.recv().await.unwrap()) {
                     return found;
                 }
             }
@@ -98,7 +98,7 @@ impl NodeWithAgent {
     /// Sends a table and waits until the kernel matches it.
     pub(crate) fn apply(&mut self, table: Table) {
         let revision = table.revision;
-        self.tell(table);
+        self.send_table(table);
         self.hear(|word| (word == FromNode::Applied { revision }).then_some(()));
     }
 
@@ -231,7 +231,7 @@ fn a_node_says_who_it_is_what_it_holds_and_what_it_measured() {
     drop(streams);
     lab.measured(|measured| measured.draining_flows == draining(0));
 
-    lab.tell(table(2, Vec::new()));
+    lab.send_table(table(2, Vec::new()));
     let restored = Table {
         revision: Revision {
             incarnation: 2,
@@ -239,7 +239,7 @@ fn a_node_says_who_it_is_what_it_holds_and_what_it_measured() {
         },
         ..table(1, Vec::new())
     };
-    lab.tell(restored.clone());
+    lab.send_table(restored.clone());
     let next = lab.hear(|word| match word {
         FromNode::Applied { revision } => Some(revision),
         _ => None,
@@ -279,18 +279,18 @@ fn a_pod_starts_with_its_table_or_after_a_bounded_wait() {
             call(&pod, VIP4).map(drop)
         });
         // The table comes only a heartbeat after the node has attached the pod.
-        let told = async {
-            while !matches!(agent.said.recv().await, Some(FromNode::Endpoints { endpoints }) if endpoints.len() == 2)
+        let exchange = async {
+            while !matches!(agent.from_node.recv().await, Some(FromNode::Endpoints { endpoints }) if endpoints.len() == 2)
             {
             }
-            while !matches!(agent.said.recv().await, Some(FromNode::Measured(_))) {}
+            while !matches!(agent.from_node.recv().await, Some(FromNode::Measured(_))) {}
             let table = Box::new(table(2, vec![server.backend(0, Ready)]));
             for word in [ToNode::Table(table), pods("new")] {
-                agent.tell.send(Ok(word)).await.unwrap();
+                agent.to_node.send(Ok(word)).await.unwrap();
             }
         };
         runtime
-            .block_on(async { timeout(SOON, told).await })
+            .block_on(async { timeout(SOON, exchange).await })
             .unwrap();
         client.join().unwrap().unwrap();
     });

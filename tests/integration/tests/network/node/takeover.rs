@@ -210,9 +210,9 @@ fn sizes_that_change_across_a_restart_lose_no_flow_and_one_too_small_is_refused_
     node.follow(&table(3, backends));
     node.kill();
     node.args = vec!["--backends".into(), "64".into()];
-    let said = refusal(&node, &mut node.command("state", "cni.sock"));
-    assert!(said.contains("--backends 64 is too small"), "{said}");
-    assert!(said.contains("102 are in use"), "{said}");
+    let stderr = refusal(&node, &mut node.command("state", "cni.sock"));
+    assert!(stderr.contains("--backends 64 is too small"), "{stderr}");
+    assert!(stderr.contains("102 are in use"), "{stderr}");
     node.args = Vec::new();
     node.run_ready();
 }
@@ -224,14 +224,14 @@ fn a_second_daemon_is_refused_and_told_which_process_is_the_first() {
     let first = format!("(process {})", node.pid());
     for state in ["state", "state2"] {
         let mut second = node.command(state, "other.sock");
-        let said = refusal(&node, &mut second);
+        let stderr = refusal(&node, &mut second);
         assert!(
-            said.contains("another NetManager") && said.contains(&first),
-            "{state}: {said}"
+            stderr.contains("another NetManager") && stderr.contains(&first),
+            "{state}: {stderr}"
         );
     }
-    let said = refusal(&node, &mut node.subcommand("downgrade"));
-    assert!(said.contains(&first), "{said}");
+    let stderr = refusal(&node, &mut node.subcommand("downgrade"));
+    assert!(stderr.contains(&first), "{stderr}");
     assert_eq!(node.ask(&Request::Status), Reply::Done);
 }
 

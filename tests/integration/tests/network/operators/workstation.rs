@@ -87,7 +87,7 @@ impl Workstation {
     pub(super) fn soon(&self, line: &str) -> String {
         wait_for(line, LIMIT, || {
             self.run(None, line)
-                .inspect_err(|said| print!("{said}"))
+                .inspect_err(|printed| print!("{printed}"))
                 .ok()
         })
     }

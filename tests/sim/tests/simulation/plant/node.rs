@@ -47,7 +47,7 @@ impl NodeContext<'_> {
 
     fn say(&self, node: &str, stream: u64, message: FromNode) {
         let node = node.to_owned();
-        self.send(Event::Said {
+        self.send(Event::NodeMessage {
             node,
             stream,
             message,
@@ -66,7 +66,7 @@ pub(super) struct Node {
     /// The next table and the time to apply it.
     next: Option<(u64, Arc<Table>)>,
     model: fake_cluster::Node,
-    told_endpoints: Option<BTreeMap<InstanceId, u32>>,
+    reported_endpoints: Option<BTreeMap<InstanceId, u32>>,
     measured_at: u64,
     /// Until when draining backends have flows.
     flows: BTreeMap<InstanceId, u64>,
@@ -167,7 +167,7 @@ impl Node {
             conditions,
         });
         self.stream = Some((stream, table));
-        self.told_endpoints = None;
+        self.reported_endpoints = None;
     }
 
     /// Says what is new, and every second what it measured.
@@ -176,8 +176,8 @@ impl Node {
             return;
         };
         let stream = *stream;
-        if self.told_endpoints.as_ref() != Some(&self.model.endpoints) {
-            self.told_endpoints = Some(self.model.endpoints.clone());
+        if self.reported_endpoints.as_ref() != Some(&self.model.endpoints) {
+            self.reported_endpoints = Some(self.model.endpoints.clone());
             around.say(name, stream, endpoints(&self.model));
         }
         if around.now >= self.measured_at + MEASURES {

@@ -180,7 +180,7 @@ impl Mesh {
         let data = Tree::read(&machine.plant.data_dir()).expect("it is the run's own");
         self.faults
             .hosts
-            .insert(host, (machine.shelf.image(), data));
+            .insert(host, (machine.storage.image(), data));
         self.data.note_snapshot(host);
     }
 
@@ -204,7 +204,7 @@ impl Mesh {
         fs::remove_dir_all(&dir)
             .and_then(|()| data.write(&dir))
             .expect("it is the run's own");
-        machine.shelf.revert(&state);
+        machine.storage.revert(&state);
         self.starts.expect("");
     }
 

@@ -15,7 +15,7 @@ use super::{
     secrets::{MARKER, NAMESPACES},
 };
 use crate::{
-    clients::{request, wishing},
+    clients::{json_post, request},
     host::{LEADS, agent_host, cluster_name},
     worker::node_name,
 };
@@ -85,7 +85,7 @@ impl Mesh {
         let mut successes = 0;
         for (path, named) in paths(own) {
             let mut request = match path.as_str() {
-                PLAN => wishing(PLAN, "{}".to_owned()),
+                PLAN => json_post(PLAN, "{}".to_owned()),
                 _ => request(Method::GET, &path, String::new()),
             };
             request.extensions_mut().insert(Access::Deployer {

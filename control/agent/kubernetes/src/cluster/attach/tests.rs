@@ -227,7 +227,7 @@ fn marked(traits: &str, pod: &Value) -> String {
     });
     let mut writes = Vec::new();
     inventory.mark_nodes(&attached.into(), "weft-system", &mut writes);
-    let said = writes.iter().map(|it| {
+    let summaries = writes.iter().map(|it| {
         let verb = match it.op {
             Op::Mark(marks) => match (marks.has_label, marks.has_taint) {
                 (true, true) => "both",
@@ -239,7 +239,7 @@ fn marked(traits: &str, pod: &Value) -> String {
         };
         format!("{verb} {}", it.delay.as_secs())
     });
-    String::from_iter(said)
+    String::from_iter(summaries)
 }
 
 #[test]

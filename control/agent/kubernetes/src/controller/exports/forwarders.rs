@@ -76,7 +76,7 @@ pub(super) fn name(service: &str) -> String {
 impl CachedService {
     /// Its target outside the mesh, and its ports as that has them.
     fn target(&self, slices: &[&CachedSlice]) -> Option<(External, Vec<Port>)> {
-        self.wish.as_ref()?;
+        self.annotated_export.as_ref()?;
         let (target, ports) = match &self.backends {
             Backends::ExternalName(name) => {
                 // As in Kubernetes, `targetPort` has no meaning here.
@@ -113,7 +113,8 @@ impl Services {
         slices: &[&CachedSlice],
     ) -> Option<(External, Vec<Port>)> {
         service.target(slices).or_else(|| {
-            let is_manual = service.wish.is_some() && matches!(service.backends, Backends::Manual);
+            let is_manual =
+                service.annotated_export.is_some() && matches!(service.backends, Backends::Manual);
             if !is_manual || slices.iter().any(|it| !it.pods.is_empty()) {
                 return None;
             }
@@ -175,7 +176,7 @@ impl Services {
         }
         // A new pod needs its targets while no lead answers too.
         let sharing = service
-            .wish
+            .annotated_export
             .as_ref()
             .map(|it| Sharing::of(&it.policies))
             .unwrap_or_default();

@@ -225,7 +225,10 @@ impl Services {
         for service in self.services.known.values() {
             let object = &service.object;
             // A ServiceExport alone gives neither annotations nor names.
-            let name = service.wish.as_ref().and_then(|_| service.name());
+            let name = service
+                .annotated_export
+                .as_ref()
+                .and_then(|_| service.name());
             let name = name.filter(|it| exports.contains_key(it));
             let vips = match name.map(|it| addresses.get(&it)) {
                 None => &[][..],

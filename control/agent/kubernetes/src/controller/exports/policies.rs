@@ -243,8 +243,8 @@ fn is_open<T>(list: Option<&[T]>) -> bool {
 }
 
 /// `None` for an operator that is not known.
-fn selector(said: Option<&meta::LabelSelector>) -> Option<LabelSelector> {
-    said.map_or(Some(LabelSelector::default()), |it| {
+fn selector(label_selector: Option<&meta::LabelSelector>) -> Option<LabelSelector> {
+    label_selector.map_or(Some(LabelSelector::default()), |it| {
         serde_json::from_value(json!(it)).ok()
     })
 }

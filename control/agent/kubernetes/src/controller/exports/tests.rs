@@ -17,20 +17,22 @@ fn services() -> Services {
     let endpoints = ["ready", "ending", "foreign", "claimed"].map(|uid| {
         json!({ "addresses": [], "targetRef": { "uid": uid }, "conditions": { "ready": uid != "ending" } })
     });
-    let said = json!({
+    let manifest = json!({
         "metadata": { "name": "web-x", "namespace": "shop", "labels": { SERVICE_NAME: "web" } },
         "addressType": "IPv4", "ports": [{ "name": "", "port": 8080 }], "endpoints": endpoints,
     });
-    all.slices.known.extend([slice(&from_value(said).unwrap())]);
+    all.slices
+        .known
+        .extend([slice(&from_value(manifest).unwrap())]);
     all
 }
 
 fn add(all: &mut Services, mut metadata: Value) {
     metadata["namespace"] = json!("shop");
-    let said = json!({ "metadata": metadata, "spec": { "ports": [{ "port": 80, "targetPort": "http" }] } });
+    let manifest = json!({ "metadata": metadata, "spec": { "ports": [{ "port": 80, "targetPort": "http" }] } });
     all.services
         .known
-        .extend([service(&from_value(said).unwrap())]);
+        .extend([service(&from_value(manifest).unwrap())]);
 }
 
 /// The exports where node n1 lists all four pods.
@@ -138,17 +140,19 @@ fn a_name_outlives_the_leads_and_goes_with_its_export() {
 fn declared(policies: &str, mut spec: Value, endpoints: Value) -> (String, Vec<&'static str>) {
     spec["ports"] = json!([{ "port": 80 }]);
     let mut all = Services::default();
-    let said = json!({ "spec": spec, "metadata": {
+    let manifest = json!({ "spec": spec, "metadata": {
         "name": "web", "namespace": "shop", "annotations": { "weft.dev/policies": policies },
     }});
     all.services
         .known
-        .extend([service(&from_value(said).unwrap())]);
-    let said = json!({
+        .extend([service(&from_value(manifest).unwrap())]);
+    let manifest = json!({
         "metadata": { "name": "web-x", "namespace": "shop", "labels": { SERVICE_NAME: "web" } },
         "addressType": "IPv4", "endpoints": endpoints,
     });
-    all.slices.known.extend([slice(&from_value(said).unwrap())]);
+    all.slices
+        .known
+        .extend([slice(&from_value(manifest).unwrap())]);
     let (_, export) = exports(&all).pop_first().unwrap();
     let mut names: Vec<_> = export.policies.iter().map(ToString::to_string).collect();
     names.sort();

@@ -165,12 +165,12 @@ fn uncarried_ports(declared: &Export) -> Option<String> {
 fn warnings(export: &CachedObject, declared: &Export) -> Vec<Op> {
     let mut warnings = Vec::new();
     warnings.extend(uncarried_ports(declared).map(|it| Op::Warn("UnsupportedProtocol", it)));
-    let (said_labels, said_annotations) = ("exportedLabels", "exportedAnnotations");
+    let (labels_field, annotations_field) = ("exportedLabels", "exportedAnnotations");
     for (field, valid) in [
-        (said_labels, labels::labels(&export.exported(said_labels))),
+        (labels_field, labels::labels(&export.exported(labels_field))),
         (
-            said_annotations,
-            labels::annotations(&export.exported(said_annotations)),
+            annotations_field,
+            labels::annotations(&export.exported(annotations_field)),
         ),
     ] {
         let mut keys = export.exported(field).into_keys();

@@ -115,15 +115,15 @@ fn families(import: &Import) -> Vec<Family> {
 }
 
 fn spec(import: &Import) -> Value {
-    let (said, families) = (&import.spec, families(import));
+    let (imported, families) = (&import.spec, families(import));
     let names: Vec<_> = families.iter().map(|it| it.name()).collect();
-    let affinity = if said.has_affinity {
+    let affinity = if imported.has_affinity {
         "ClientIP"
     } else {
         "None"
     };
-    let mut spec = json!({ "type": "Headless", "ports": said.ports, "ipFamilies": names, "sessionAffinity": affinity });
-    if !said.is_headless {
+    let mut spec = json!({ "type": "Headless", "ports": imported.ports, "ipFamilies": names, "sessionAffinity": affinity });
+    if !imported.is_headless {
         let ips: Vec<_> = families
             .iter()
             .filter_map(|it| it.address(&import.vip))
@@ -131,13 +131,13 @@ fn spec(import: &Import) -> Value {
         spec["type"] = json!("ClusterSetIP");
         spec["ips"] = json!(ips);
     }
-    if let Some(seconds) = said.affinity_timeout_s {
+    if let Some(seconds) = imported.affinity_timeout_s {
         spec["sessionAffinityConfig"] = json!({ "clientIP": { "timeoutSeconds": seconds } });
     }
-    if let Some(policy) = &said.internal_traffic_policy {
+    if let Some(policy) = &imported.internal_traffic_policy {
         spec["internalTrafficPolicy"] = json!(policy);
     }
-    if let Some(distribution) = &said.traffic_distribution {
+    if let Some(distribution) = &imported.traffic_distribution {
         spec["trafficDistribution"] = json!(distribution);
     }
     spec

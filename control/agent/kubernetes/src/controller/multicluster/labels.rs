@@ -8,14 +8,14 @@ use crate::manifest::MANAGED_BY;
 
 type Pairs = BTreeMap<String, String>;
 
-pub(super) fn labels(said: &Pairs) -> Pairs {
-    let mut valid = annotations(said);
+pub(super) fn labels(exported: &Pairs) -> Pairs {
+    let mut valid = annotations(exported);
     valid.retain(|_, value| is_value(value));
     valid
 }
 
-pub(super) fn annotations(said: &Pairs) -> Pairs {
-    let mut valid = said.clone();
+pub(super) fn annotations(exported: &Pairs) -> Pairs {
+    let mut valid = exported.clone();
     valid.retain(|key, _| is_key(key) && key != MANAGED_BY && !key.starts_with("weft.dev/"));
     valid
 }

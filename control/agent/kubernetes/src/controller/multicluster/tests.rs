@@ -24,8 +24,10 @@ impl Cluster {
             ..PodInventory::default()
         };
         for name in ["shop", "bank"] {
-            let said = from_value(json!({ "metadata": { "name": name } })).unwrap();
-            residents.namespaces.extend([annotations::namespace(&said)]);
+            let manifest = from_value(json!({ "metadata": { "name": name } })).unwrap();
+            residents
+                .namespaces
+                .extend([annotations::namespace(&manifest)]);
         }
         let mut cluster = Self {
             multicluster: Multicluster::default(),
@@ -48,14 +50,14 @@ impl Cluster {
         self.multicluster.take(Change { kind, event });
     }
 
-    fn add(&mut self, kind: Kind, mut said: Value) {
-        said["metadata"]["namespace"] = json!("shop");
-        self.take(kind, Event::Apply(from_value(said).unwrap()));
+    fn add(&mut self, kind: Kind, mut manifest: Value) {
+        manifest["metadata"]["namespace"] = json!("shop");
+        self.take(kind, Event::Apply(from_value(manifest).unwrap()));
     }
 
     fn export(&mut self, spec: &Value) {
-        let said = json!({ "metadata": { "name": "web", "namespace": "shop" }, "spec": spec });
-        let service = exports::service(&from_value(said).unwrap());
+        let manifest = json!({ "metadata": { "name": "web", "namespace": "shop" }, "spec": spec });
+        let service = exports::service(&from_value(manifest).unwrap());
         self.services.services.known.extend([service]);
         self.add(
             Kind::ServiceExport,

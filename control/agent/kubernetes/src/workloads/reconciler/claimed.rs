@@ -36,8 +36,8 @@ use super::{
 use crate::{
     api::{backoff::Backoff, request::AT_ONCE},
     cluster::observed::{KILLED, Mirror, follow, follow_by},
-    fleet::{Order, Plan, Pod, PodInstanceStatus},
     manifest::{MANAGED_BY, MANAGER, MISSING_PROGRAM, Slot, check_name, set_name},
+    pod_plan::{Order, Plan, Pod, PodInstanceStatus},
     workloads::volume_claims::{self, CachedClaim, ClaimEvent},
 };
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::fleet::Step;
+use crate::pod_plan::Step;
 
 /// The longest lag of a watch. A write that is still wanted after it has been undone by someone.
 const WATCH_LAG: Duration = Duration::from_secs(5);

@@ -65,9 +65,9 @@ fn a_template_cannot_touch_the_parts_that_weft_depends_on() {
             ".spec.volumes[0].name: \"claim-0\" names",
         ),
     ] {
-        let said = errors(&format!("podTemplate: {template}"));
+        let message = errors(&format!("podTemplate: {template}"));
         let wanted = format!("spec.services[0].podTemplate{wanted}");
-        assert!(said.contains(&wanted), "{wanted}: {said}");
+        assert!(message.contains(&wanted), "{wanted}: {message}");
     }
 }
 
@@ -85,7 +85,7 @@ fn only_a_slots_own_volume_describes_a_claim() {
         ("storageClassName: A", "storageClassName: \"A\" is not"),
         ("size: 1Gi, emptyDir: {}", "size: is only for a slot's own"),
     ] {
-        let said = errors(&volume(fields));
-        assert!(said.contains(wanted), "{wanted}: {said}");
+        let message = errors(&volume(fields));
+        assert!(message.contains(wanted), "{wanted}: {message}");
     }
 }

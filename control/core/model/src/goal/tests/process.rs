@@ -56,7 +56,7 @@ fn variables_are_a_mapping_or_a_list_of_kubernetes_or_compose() {
 }
 
 #[test]
-fn what_no_program_can_be_given_is_refused_with_the_way_out() {
+fn input_that_no_program_can_be_given_is_refused_with_the_remedy() {
     let x = |bytes| "x".repeat(bytes);
     let many: Vec<_> = (0..20).map(|n| format!("A{n}={}", x(100_000))).collect();
     let probe = |words: &str| format!("liveness: {{ exec: {{ command: [{words}] }} }}");

@@ -761,7 +761,7 @@ fn a_check_that_gets_no_answer_stops_nothing() {
 }
 
 #[test]
-fn what_may_be_the_last_copy_keeps_its_node_and_its_cluster() {
+fn a_volume_that_may_be_the_last_copy_keeps_its_node_and_its_cluster() {
     let mut mesh = Mesh::new();
     mesh.run(transfer("fog/n1", None));
     mesh.world.lose("fog");

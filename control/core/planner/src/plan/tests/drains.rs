@@ -105,7 +105,7 @@ fn a_drain_replaces_instances_within_the_cluster_at_their_pace_and_without_a_gap
 }
 
 #[test]
-fn what_has_no_room_in_its_cluster_leaves_it_and_what_fits_nowhere_stays() {
+fn an_instance_without_room_in_its_cluster_leaves_it_and_one_that_fits_nowhere_stays() {
     for fields in [
         "requests: { cpu: 3 }",
         "requests: { cpu: 3 }, pinned: true",

@@ -180,11 +180,11 @@ fn a_replica_that_cannot_move_goes_on_after_an_upgrade_and_the_way_out_is_named(
     let stock = "replicas: 2, pinned: true";
     let world = upgraded(stock);
     assert_eq!(clusters(&world, STOCK), ["cloud", "edge"]);
-    let said = breaches(&world);
-    assert_eq!(said.len(), 2);
+    let messages = breaches(&world);
+    assert_eq!(messages.len(), 2);
     assert!(
-        said.iter().all(|it| it.contains("policy: closest")),
-        "{said:?}"
+        messages.iter().all(|it| it.contains("policy: closest")),
+        "{messages:?}"
     );
     let epoch = world.kb.meta().next_epoch();
     let goal = near(stock, "maxLatency: 5ms, rate: 100, policy: closest");

@@ -101,7 +101,7 @@ fn a_drained_cluster_is_emptied_make_before_break_and_stays_empty_until_it_is_us
 }
 
 #[test]
-fn what_may_run_nowhere_else_stays_in_a_drained_cluster_and_its_explanation_says_so() {
+fn an_instance_that_may_run_nowhere_else_stays_in_a_drained_cluster_and_its_explanation_says_so() {
     let mut world = shop();
     let cluster = name("edge");
     world.one(Command::DrainCluster { cluster }).unwrap();

@@ -41,7 +41,7 @@ fn place(world: &World, now_ms: u64, tried: &mut PlanCache) -> usize {
 }
 
 #[test]
-fn what_found_no_place_is_tried_again_when_it_or_what_is_there_has_changed_or_after_a_second() {
+fn an_unplaced_slot_is_tried_again_when_it_or_the_mesh_has_changed_or_after_a_second() {
     let mut world = World::new();
     world.settle();
     let nowhere = |app: &str, label: &str| {
@@ -111,7 +111,7 @@ fn among_many_applications_each_has_its_turn_to_look_for_a_better_place() {
 
 /// Every step compares the full plan with the incremental one.
 #[test]
-fn what_a_draft_looks_at_is_what_its_applications_link_to_and_no_others() {
+fn a_draft_looks_only_at_the_applications_that_its_own_link_to() {
     let mut world = World::new();
     for (app, to) in [
         ("one", "stock"),

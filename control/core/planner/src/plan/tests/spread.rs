@@ -128,10 +128,10 @@ fn running_replicas_part_when_spread_is_added_and_none_is_stopped_for_it() {
     assert_eq!(apply(&mut world, &thrifty("replicas: 4")), ["cloud"; 4]);
     let parted = apply(&mut world, &thrifty("replicas: 4, spread: cluster"));
     assert_eq!(parted, ["cloud", "cloud", "edge", "fog"]);
-    let said = explain::breaches(&world.kb, &service(WEB).app(), world.now_ms);
+    let messages = explain::breaches(&world.kb, &service(WEB).app(), world.now_ms);
     assert!(
-        said[0].contains("in cloud misses a goal: spread"),
-        "{said:?}"
+        messages[0].contains("in cloud misses a goal: spread"),
+        "{messages:?}"
     );
     assert_rests(&mut world);
 }
@@ -166,18 +166,18 @@ fn a_node_that_is_away_costs_only_its_own_replica_its_place() {
 
 #[test]
 fn adding_spread_over_nodes_replaces_the_instances_and_tells_the_agent() {
-    let told = |world: &World| -> BTreeSet<bool> {
+    let spread_flags = |world: &World| -> BTreeSet<bool> {
         let all = assignment::project(&world.kb, &name("cloud")).into_iter();
         all.map(|it| matches!(it.want, Want::Run(run) if run.spread.is_some()))
             .collect()
     };
     let mut world = newest();
     apply(&mut world, &thrifty("replicas: 2"));
-    assert_eq!(told(&world), [false].into());
+    assert_eq!(spread_flags(&world), [false].into());
     let epoch = world.kb.meta().next_epoch();
     world.apply(&thrifty("replicas: 2, spread: node")).unwrap();
     world.run(60);
-    assert_eq!(told(&world), [true].into());
+    assert_eq!(spread_flags(&world), [true].into());
     assert_eq!(world.kb.meta().next_epoch(), epoch + 2);
 }
 

@@ -28,7 +28,7 @@ fn stay(world: &World, name: &str) -> Option<Stay> {
 }
 
 #[test]
-fn what_a_user_moved_stays_until_its_own_goals_change() {
+fn an_instance_that_a_user_moved_stays_until_its_own_goals_change() {
     let mut world = shop(SHOP);
     migrate(&mut world, "default/shop/front#0", "fog");
     assert_eq!(stay(&world, FRONT), Some(Stay::ByHand));
@@ -75,7 +75,7 @@ fn pinned() -> String {
 }
 
 #[test]
-fn what_is_pinned_moves_for_no_goal_and_its_explanation_says_so() {
+fn a_pinned_instance_moves_for_no_goal_and_its_explanation_says_so() {
     let mut world = shop(&pinned());
     assert_eq!(world.backends(FRONT), ["cloud"]);
     let nearer = pinned().replace("{ cost: 1 }", "{ latency: 1 }");
@@ -140,7 +140,7 @@ fn one_writer_is_updated_where_there_is_no_room_for_two() {
 }
 
 #[test]
-fn what_needs_long_to_start_starts_once_and_is_updated_without_a_gap() {
+fn a_slow_starter_starts_once_and_is_updated_without_a_gap() {
     let mut world = World::new();
     let front = || FRONT.to_owned();
     for cluster in ["cloud", "fog", "edge"] {
@@ -180,7 +180,7 @@ fn what_needs_long_to_start_starts_once_and_is_updated_without_a_gap() {
 }
 
 #[test]
-fn what_its_own_probe_takes_out_of_the_traffic_is_left_where_it_is() {
+fn an_instance_that_its_own_probe_takes_out_of_the_traffic_is_left_where_it_is() {
     let probed = "command: [front]\n      readiness: { exec: { command: [ok] } }";
     let mut world = shop(&SHOP.replace("command: [front]", probed));
     let first = world

@@ -174,7 +174,7 @@ fn a_group_of_moves_is_carried_out_to_its_end_a_few_at_a_time() {
 }
 
 #[test]
-fn what_was_planned_is_dropped_with_a_reason_when_its_place_is_lost() {
+fn a_planned_placement_is_dropped_with_a_reason_when_its_place_is_lost() {
     let mut world = world();
     let many = SHOP.replace(
         "command: [stock]",

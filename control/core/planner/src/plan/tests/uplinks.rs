@@ -100,7 +100,7 @@ fn a_running_instance_that_outgrows_an_uplink_moves_or_is_named() {
         }
         assert_eq!(webs(&world, "a"), [cluster]);
         let app = "default/a".parse().unwrap();
-        let said = explain::breaches(&world.kb, &app, world.now_ms);
-        assert_eq!(said.len(), warnings, "{said:?}");
+        let messages = explain::breaches(&world.kb, &app, world.now_ms);
+        assert_eq!(messages.len(), warnings, "{messages:?}");
     }
 }

@@ -126,7 +126,7 @@ fn a_connected_cluster_is_nobody_else_s_and_a_lost_one_s_certificates_end_with_t
 }
 
 #[test]
-fn what_is_revoked_takes_its_invitation_along_and_is_not_renewed() {
+fn a_revoked_holder_loses_its_invitation_and_is_not_renewed() {
     let mut base = founded();
     apply(&mut base, 1_000, register(7)).unwrap();
     let lost = Command::Lost {

@@ -64,7 +64,7 @@ fn a_token_is_made_once_and_gives_its_name_back() {
 }
 
 #[test]
-fn what_is_read_again_is_kept_whole_or_refused() {
+fn an_access_or_a_holder_is_kept_whole_or_refused() {
     let mut base = founded();
     let create = |access: String| Command::CreateToken {
         name: "ci".parse().unwrap(),
@@ -126,7 +126,7 @@ fn a_holder_is_shut_out_also_where_its_certificate_is_of_a_clock_that_was_ahead(
 }
 
 #[test]
-fn what_was_changed_is_noted_and_what_was_not_is_not() {
+fn a_command_is_noted_only_if_it_changed_something() {
     let mut base = founded();
     apply(&mut base, 1_000, signed("ann", create("ci", 'a', 50))).unwrap();
     apply(&mut base, 1_001, signed("bob", create("ci", 'a', 50))).unwrap();
@@ -168,7 +168,7 @@ fn the_audit_log_and_its_texts_are_bounded() {
 }
 
 #[test]
-fn what_is_revoked_is_the_same_list_until_something_is_revoked() {
+fn the_revocation_list_stays_the_same_until_something_is_revoked() {
     let mut base = founded();
     let revoke = |certificate: Option<char>| Command::RevokeCertificate {
         holder: "weft://test/user/ann".to_owned(),

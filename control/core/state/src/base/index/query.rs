@@ -54,7 +54,7 @@ impl Index {
         kb: &KnowledgeBase,
         from: &ServiceName,
     ) -> impl Iterator<Item = &ServiceName> {
-        let earlier = self.told.called_by(from);
+        let earlier = self.known_callees.called_by(from);
         let earlier = earlier.filter(|to| links_earlier(kb, from, to));
         self.calls.called_by(from).chain(earlier)
     }
@@ -65,7 +65,7 @@ impl Index {
         kb: &KnowledgeBase,
         to: &ServiceName,
     ) -> impl Iterator<Item = &ServiceName> {
-        let earlier = self.told.callers_of(to);
+        let earlier = self.known_callees.callers_of(to);
         let earlier = earlier.filter(|from| links_earlier(kb, from, to));
         self.calls.callers_of(to).chain(earlier)
     }

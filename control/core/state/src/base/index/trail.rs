@@ -81,7 +81,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_known_any_more_is_not_passed_off_as_nothing() {
+    fn forgotten_changes_are_not_passed_off_as_no_changes() {
         let mut kb = founded();
         for index in 2..KEPT as u64 + 2 {
             kb.lookup.mark(ObjectKey::Cluster(name("edge")), index);

@@ -42,7 +42,7 @@ fn stated() -> StatedFacts {
     }
 }
 
-fn wish(uses: u32) -> InviteMany {
+fn join_string(uses: u32) -> InviteMany {
     InviteMany {
         name: name("shops"),
         hash: hash(MANY),
@@ -52,8 +52,8 @@ fn wish(uses: u32) -> InviteMany {
     }
 }
 
-fn create(kb: &mut KnowledgeBase, wish: InviteMany) -> Outcome {
-    run(kb, Command::InviteMany(Box::new(wish)))
+fn create(kb: &mut KnowledgeBase, string: InviteMany) -> Outcome {
+    run(kb, Command::InviteMany(Box::new(string)))
 }
 
 fn mesh_at(level: u32, prefix4: &str) -> KnowledgeBase {
@@ -65,7 +65,7 @@ fn mesh_at(level: u32, prefix4: &str) -> KnowledgeBase {
 
 fn with_string(uses: u32) -> KnowledgeBase {
     let mut kb = mesh_at(LEVEL, "10.16.0.0/12");
-    create(&mut kb, wish(uses)).unwrap();
+    create(&mut kb, join_string(uses)).unwrap();
     kb
 }
 
@@ -247,10 +247,10 @@ fn a_restore_gives_no_use_back_and_a_backup_has_no_string() {
 #[test]
 fn a_bad_string_is_refused_with_its_field() {
     let mut kb = with_string(1);
-    assert_eq!(create(&mut kb, wish(1)), Ok(Applied::Unchanged));
-    assert_refused(create(&mut kb, wish(0)), "uses: 0 is out of range");
-    assert_refused(create(&mut kb, wish(2_001)), "use 1 to 2000");
-    let (mut twin, mut other, mut bad) = (wish(1), wish(1), wish(1));
+    assert_eq!(create(&mut kb, join_string(1)), Ok(Applied::Unchanged));
+    assert_refused(create(&mut kb, join_string(0)), "uses: 0 is out of range");
+    assert_refused(create(&mut kb, join_string(2_001)), "use 1 to 2000");
+    let (mut twin, mut other, mut bad) = (join_string(1), join_string(1), join_string(1));
     (twin.name, other.hash, bad.facts.region) = (name("twin"), hash(7), Some(String::new()));
     assert_refused(
         create(&mut kb, twin),
@@ -310,7 +310,7 @@ fn a_join_needs_an_ipv4_block_from_the_level_that_says_so() {
     }
 
     run(&mut kb, Command::RaiseLevel { level: LEVEL }).unwrap();
-    create(&mut kb, wish(9)).unwrap();
+    create(&mut kb, join_string(9)).unwrap();
     join(&mut kb, "a", 1).unwrap();
     assert_refused(join(&mut kb, "b", 2), FULL);
     assert_refused(invite(&mut kb, "b"), FULL);

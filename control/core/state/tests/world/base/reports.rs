@@ -54,7 +54,7 @@ fn of_two_reports_in_one_entry_neither_is_gone_on_from() {
 }
 
 #[test]
-fn what_was_ended_and_runs_again_is_stopped_and_what_nobody_knows_is_left_alone() {
+fn an_ended_instance_that_runs_again_is_stopped_and_an_unknown_one_is_left_alone() {
     let mut world = World::new();
     world.one(Command::RaiseLevel { level: LEVEL }).unwrap();
     world.apply(SHOP).unwrap();
@@ -79,7 +79,7 @@ fn what_was_ended_and_runs_again_is_stopped_and_what_nobody_knows_is_left_alone(
 }
 
 #[test]
-fn what_runs_in_a_mesh_that_was_founded_anew_is_left_alone() {
+fn an_instance_that_runs_in_a_mesh_that_was_founded_anew_is_left_alone() {
     let mut world = World::new();
     world.one(Command::RaiseLevel { level: LEVEL }).unwrap();
     world.run(2);

@@ -77,7 +77,7 @@ fn a_restart_tries_again_what_came_to_nothing() {
 }
 
 #[test]
-fn what_was_restarted_since_a_backup_is_not_restarted_by_it() {
+fn a_service_that_was_restarted_since_a_backup_is_not_restarted_by_the_restore() {
     let mut world = settled(World::new(), SHOP);
     let backup = world.kb.sketch();
     world.one(restart()).unwrap();

@@ -20,7 +20,7 @@ fn restored(kb: &KnowledgeBase, backup: &KnowledgeBase) -> KnowledgeBase {
 }
 
 #[test]
-fn a_restore_brings_wishes_and_addresses_back_and_leaves_alone_what_runs() {
+fn a_restore_brings_goals_and_addresses_back_and_leaves_alone_what_runs() {
     let mut world = settled(World::new(), SHOP);
     let backup = world.kb.clone();
     let other = SHOP.replace("name: shop }", "name: later }");
@@ -121,8 +121,8 @@ impl RestoredMesh {
         fresh.apply(2, &batch(0, vec![Command::RaiseLevel { level }]));
         let kb = restored(&fresh, &world.kb);
         for (name, cluster) in kb.clusters().iter() {
-            let said = (cluster.session, cluster.reported_ms, cluster.reported_index);
-            assert_eq!(said, (0, 0, 0), "{name}");
+            let reported = (cluster.session, cluster.reported_ms, cluster.reported_index);
+            assert_eq!(reported, (0, 0, 0), "{name}");
         }
         let moved = slot("default/shop/front#0");
         let (old, binding) = kb.bindings().live(&moved).unwrap();
@@ -177,8 +177,8 @@ impl RestoredMesh {
 }
 
 #[test]
-fn what_came_to_run_after_the_backup_is_adopted_by_the_restored_leads_and_the_old_copy_is_stopped()
-{
+fn an_instance_started_after_the_backup_is_adopted_by_the_restored_leads_and_the_old_copy_is_stopped()
+ {
     let mut back = RestoredMesh::new();
     // The one that had it has it no more, another has a later copy.
     let (from, to, copy) = (back.from.clone(), back.to.clone(), back.copy.clone());
@@ -188,7 +188,7 @@ fn what_came_to_run_after_the_backup_is_adopted_by_the_restored_leads_and_the_ol
 }
 
 #[test]
-fn what_was_left_alone_is_adopted_although_nothing_changed_of_it_since() {
+fn an_instance_that_was_left_alone_is_adopted_although_it_has_not_changed_since() {
     let mut back = RestoredMesh::new();
     let (from, to, copy) = (back.from.clone(), back.to.clone(), back.copy.clone());
     back.say(&to, vec![copy.clone()]);

@@ -22,7 +22,7 @@ fn with_ports(ports: &[(&str, u16)]) -> ServiceExport {
 }
 
 /// Exports `WEB` with a ServiceExport, and one pod of this hostname.
-fn export_as(world: &mut World, cluster: &str, said: ServiceExport, hostname: &str) {
+fn export_as(world: &mut World, cluster: &str, service_export: ServiceExport, hostname: &str) {
     if world
         .kb
         .declared()
@@ -33,7 +33,7 @@ fn export_as(world: &mut World, cluster: &str, said: ServiceExport, hostname: &s
     }
     let known = world.kb.declared().export(&service(WEB), &name(cluster));
     let mut export = known.unwrap().clone();
-    export.multicluster = Some(Box::new(said));
+    export.multicluster = Some(Box::new(service_export));
     export.pods[0].hostname = Some(name(hostname));
     let declaration = Declaration::Export(service(WEB), Some(export));
     declare(world, cluster, declaration).unwrap();

@@ -54,11 +54,11 @@ pub(super) fn compare(round: &mut Round<'_>, exports: &Exports) -> Addresses {
     let all = base.declared().clients.values();
     let mut count = all.filter(|it| it.contains_key(cluster)).count();
     for namespace in namespaces {
-        let said = exports
+        let exported = exports
             .clients
             .get(namespace)
             .filter(|_| round.admit(namespace).is_ok());
-        let mut nodes = said.cloned().unwrap_or_default();
+        let mut nodes = exported.cloned().unwrap_or_default();
         let known = base
             .declared()
             .clients
@@ -93,8 +93,10 @@ pub(super) fn refuse_dropped(
     is_dropped: impl Fn(&ServiceName) -> bool,
 ) {
     for (service, answer) in addresses {
-        let said = exports.services.get(service);
-        if answer.is_ok() && said.is_some_and(|it| it.multicluster.is_some()) && is_dropped(service)
+        let exported = exports.services.get(service);
+        if answer.is_ok()
+            && exported.is_some_and(|it| it.multicluster.is_some())
+            && is_dropped(service)
         {
             *answer = Err(format!(
                 "it is exported, but this cluster gets no ServiceImport for it, because older imports fill the limit of {} MiB: export fewer Services, headless pods, labels or annotations",
@@ -130,7 +132,7 @@ pub(super) fn imports(round: &Round<'_>, exports: &Exports) -> Option<Imports> {
 fn declare(
     round: &mut Round<'_>,
     service: &ServiceName,
-    said: &Export,
+    exported: &Export,
     Exports {
         unlisted, running, ..
     }: &Exports,
@@ -139,7 +141,7 @@ fn declare(
     round.admit(&service.namespace)?;
     let (base, cluster) = (round.base, round.cluster);
     let known = base.declared().export(service, cluster);
-    let mut export = said.clone();
+    let mut export = exported.clone();
     if let Some(known) = known.filter(|_| export.policies.is_empty()) {
         // A typo in an annotation takes nothing away.
         export.policies.clone_from(&known.policies);
@@ -233,10 +235,10 @@ mod tests {
             };
             let mut addresses = Addresses::from([(web.clone(), Ok(Vec::new()))]);
             refuse_dropped(&mut addresses, &exports, |_| is_dropped);
-            let is_told = addresses[&web]
+            let is_refused = addresses[&web]
                 .as_ref()
                 .is_err_and(|it| it.contains("8 MiB"));
-            assert_eq!(is_told, has_service_export && is_dropped);
+            assert_eq!(is_refused, has_service_export && is_dropped);
         }
     }
 }

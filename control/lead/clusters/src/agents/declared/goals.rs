@@ -28,19 +28,21 @@ const MESSAGE: usize = 1_024;
 /// An agent's goals, each read once.
 #[derive(Debug, Default)]
 pub(super) struct ParsedGoals {
-    said: Option<Arc<Goals>>,
+    source: Option<Arc<Goals>>,
     /// Without those that are being deleted.
     specs: BTreeMap<AppName, Result<Application, String>>,
 }
 
 impl ParsedGoals {
     pub(super) fn is_of(&self, goals: &Arc<Goals>) -> bool {
-        self.said.as_ref().is_some_and(|it| Arc::ptr_eq(it, goals))
+        self.source
+            .as_ref()
+            .is_some_and(|it| Arc::ptr_eq(it, goals))
     }
 
     /// Reads the documents that changed.
     pub(super) fn updated(mut self, goals: Arc<Goals>) -> Self {
-        let before = self.said.unwrap_or_default();
+        let before = self.source.unwrap_or_default();
         self.specs
             .retain(|name, _| before.get(name) == goals.get(name));
         for (name, goal) in &*goals {
@@ -51,7 +53,7 @@ impl ParsedGoals {
             }
         }
         Self {
-            said: Some(goals),
+            source: Some(goals),
             specs: self.specs,
         }
     }
@@ -63,7 +65,7 @@ impl ParsedGoals {
         evidence: Evidence<'_>,
         now_ms: u64,
     ) -> Option<GoalStates> {
-        let (base, goals) = (round.base, self.said.as_ref()?);
+        let (base, goals) = (round.base, self.source.as_ref()?);
         for (name, owner) in &base.declared().owners {
             // An object that is merely missing deletes nothing: the cluster's etcd may be an old copy.
             let is_kept = goals.contains_key(name) && round.admit(&name.namespace).is_ok();

@@ -19,11 +19,11 @@ pub(super) fn compare(round: &mut Round<'_>, exports: &Exports, answers: &mut Ad
             .and_then(|it| it.get(cluster));
         let bindings = base.bindings().of_service(service);
         let own = bindings.filter(|it| it.cluster == *cluster);
-        let said = exports
+        let reported = exports
             .ingress
             .get(service)
             .filter(|_| own.clone().next().is_some());
-        let wanted = said.cloned().map(|mut ingress| {
+        let wanted = reported.cloned().map(|mut ingress| {
             limit_ingress(&mut ingress.policies, &mut ingress.selection);
             let mut addresses = BTreeSet::new();
             for binding in own {

@@ -151,12 +151,12 @@ mod tests {
                 .or_default()
                 .insert(name(hostname), numbers);
             let mut budget = NameBudget::new(&declared, &berlin, 8);
-            let mut said = export(true, &["a", "b", "z"]);
+            let mut exported = export(true, &["a", "b", "z"]);
             let why = budget
-                .limit(&declared, (&web, &berlin), &mut said)
+                .limit(&declared, (&web, &berlin), &mut exported)
                 .unwrap_err();
             assert!(why.contains("2 pods in one cluster and 4"), "{why}");
-            assert_eq!(hostnames(&said), want);
+            assert_eq!(hostnames(&exported), want);
         }
     }
 
@@ -164,9 +164,11 @@ mod tests {
     fn pods_of_a_service_with_a_cluster_ip_need_no_names() {
         let web: ServiceName = "shop/kubernetes/web".parse().unwrap();
         let (berlin, declared) = (name("berlin"), Declared::default());
-        let mut said = export(false, &["a"]);
+        let mut exported = export(false, &["a"]);
         let mut budget = NameBudget::new(&declared, &berlin, 0);
-        budget.limit(&declared, (&web, &berlin), &mut said).unwrap();
-        assert!(hostnames(&said).is_empty());
+        budget
+            .limit(&declared, (&web, &berlin), &mut exported)
+            .unwrap();
+        assert!(hostnames(&exported).is_empty());
     }
 }

@@ -104,7 +104,7 @@ fn opening(
     let opening = Opening {
         cluster: binding.cluster.to_string(),
         instance: slot.at(epoch),
-        wish: CallOperation::PortForward(PortForwardQuery { port }),
+        operation: CallOperation::PortForward(PortForwardQuery { port }),
     };
     Ok((opening, format!("forward to port {port} of {slot}@{epoch}")))
 }

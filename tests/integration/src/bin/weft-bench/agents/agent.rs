@@ -47,7 +47,7 @@ pub(super) struct News {
     pub(super) at: Instant,
     /// The nodes whose tables came, and of them those whose show the change.
     pub(super) nodes: BTreeSet<String>,
-    pub(super) told: BTreeSet<String>,
+    pub(super) updated: BTreeSet<String>,
 }
 
 /// One agent; its tasks are in the set that it was started with.
@@ -85,7 +85,11 @@ impl Common {
         let (change, changes) = watch::channel(None);
         let (news, heard) = mpsc::unbounded_channel();
         let common = Self {
-            leads: leads.doors().iter().map(|door| door.address).collect(),
+            leads: leads
+                .endpoints()
+                .iter()
+                .map(|endpoint| endpoint.address)
+                .collect(),
             change: changes,
             news,
             profile: Profile::Uniform,
@@ -106,7 +110,7 @@ impl Agent {
     ) -> Result<Self> {
         let credentials = Credentials::load(credentials)?;
         let tls = credentials.client(&[b"h2"], |role| matches!(role, Role::Lead { .. }))?;
-        let (outbox, said) = watch::channel(Outbox::default());
+        let (outbox, outbox_receiver) = watch::channel(Outbox::default());
         let (events, heard) = mpsc::channel(EVENTS);
         let (welcomed, welcomes) = watch::channel(Welcomes::default());
         let (measured, conditions) = watch::channel(Conditions::default());
@@ -122,7 +126,7 @@ impl Agent {
             lines: Arc::new(uplink.clone()),
             cluster: cluster_name(number),
             facts: watch::channel(Cluster::facts(number, common.profile)).1,
-            outbox: said,
+            outbox: outbox_receiver,
             conditions,
             events,
             calls: None,
@@ -155,15 +159,15 @@ impl Agent {
         lock(&self.cluster)
     }
 
-    /// Gives an instance another endpoint and reports it; `told` hears of it first, so that nothing is sent before.
+    /// Gives an instance another endpoint and reports it; `announcer` hears of it first, so that nothing is sent before.
     pub(super) fn change(
         &self,
         service: &str,
         instance: u32,
-        told: &watch::Sender<Option<Arc<Change>>>,
+        announcer: &watch::Sender<Option<Arc<Change>>>,
     ) -> Result<()> {
         let addr6 = self.cluster().attach_anew(service, instance)?;
-        told.send_replace(Some(Arc::new(Change {
+        announcer.send_replace(Some(Arc::new(Change {
             service: service.to_owned(),
             addr6,
         })));
@@ -255,12 +259,12 @@ impl EventHandler {
                 false
             }
             Event::Ordered(orders) => {
-                self.tell(&BTreeMap::new());
+                self.send_news(&BTreeMap::new());
                 lock(&self.cluster).order(&orders);
                 true
             }
             Event::Tabled(tables) => {
-                self.tell(&tables);
+                self.send_news(&tables);
                 let mut cluster = lock(&self.cluster);
                 cluster.tabled(&tables);
                 self.conditions.send_replace(cluster.conditions());
@@ -280,7 +284,7 @@ impl EventHandler {
         }
     }
 
-    fn tell(&self, tables: &BTreeMap<String, Table>) {
+    fn send_news(&self, tables: &BTreeMap<String, Table>) {
         let at = Instant::now();
         let change = self.change.borrow().clone();
         let shows = |table: &Table| {
@@ -293,11 +297,11 @@ impl EventHandler {
                 })
             })
         };
-        let told = tables.iter().filter(|(_, table)| shows(table));
+        let updated = tables.iter().filter(|(_, table)| shows(table));
         let news = News {
             cluster: self.number,
             at,
-            told: told.map(|(node, _)| node.clone()).collect(),
+            updated: updated.map(|(node, _)| node.clone()).collect(),
             nodes: tables.keys().cloned().collect(),
         };
         // Whoever measures may be gone already.

@@ -133,7 +133,7 @@ impl<'a> Watched<'a> {
             return;
         };
         self.tables += news.nodes.difference(nodes).count();
-        for node in &news.told {
+        for node in &news.updated {
             if self.missing.remove(&(news.cluster, node.clone())) {
                 self.last = self.last.max(Some(news.at));
             }
@@ -152,11 +152,11 @@ mod tests {
     #[test]
     fn who_is_not_concerned_counts_and_who_is_must_all_be_told() {
         let start = Instant::now();
-        let news = |cluster, nodes: &[&str], told: &[&str], ms| News {
+        let news = |cluster, nodes: &[&str], updated: &[&str], ms| News {
             cluster,
             at: start + Duration::from_millis(ms),
             nodes: set(nodes),
-            told: set(told),
+            updated: set(updated),
         };
         let concerned = BTreeMap::from([(1, set(&["n0", "n1"])), (2, set(&["n0"]))]);
         let mut watched = Watched::new(&concerned);

@@ -211,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_ordered_any_more_is_gone_and_what_is_to_stop_says_that_it_did() {
+    fn an_instance_without_an_order_is_gone_and_one_ordered_to_stop_reports_that_it_did() {
         let mut cluster = Cluster::new(0, 2, Profile::Uniform);
         let orders = |index, list: &[u32]| Assignments {
             revision: (0, index),

@@ -20,7 +20,7 @@ use tokio::{
 };
 use weft_tests::leads::{LeadHosts, Leads, check, client::request};
 
-use super::{Fleet, apply, cluster::Profile, shape::cluster_name};
+use super::{AgentPool, apply, cluster::Profile, shape::cluster_name};
 
 const FILL_TIMEOUT: Duration = Duration::from_secs(900);
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
@@ -54,15 +54,15 @@ impl Console {
     pub(crate) fn run(&self, binaries: &Path) -> Result<ExitCode> {
         let data = tempfile::tempdir().context("failed to create the leads' folder")?;
         let runtime = Runtime::new().context("failed to start the runtime")?;
-        let (leads, _fleet) = runtime.block_on(async {
+        let (leads, _pool) = runtime.block_on(async {
             let leads =
                 Leads::start(binaries, data.path(), &["--no-ipv4"], LeadHosts::here()?).await?;
-            let fleet = Fleet::start((self.clusters, 1), Profile::Varied, &leads).await?;
+            let pool = AgentPool::start((self.clusters, 1), Profile::Varied, &leads).await?;
             let filled = timeout(FILL_TIMEOUT, self.fill(&leads)).await;
             filled
                 .with_context(|| format!("the services are not ready after {FILL_TIMEOUT:?}"))??;
             time_routes(&leads).await?;
-            anyhow::Ok((leads, fleet))
+            anyhow::Ok((leads, pool))
         })?;
         let status = as_admin(
             Command::new(&self.command[0]).args(&self.command[1..]),
@@ -75,7 +75,7 @@ impl Console {
     }
 
     async fn fill(&self, leads: &Leads) -> Result<()> {
-        let connection = leads.doors()[0].open().await?;
+        let connection = leads.endpoints()[0].open().await?;
         let goals: Vec<_> = (0..self.clusters).map(|it| self.goal(it)).collect();
         let files = stream::iter(goals.chunks(APPLICATIONS_PER_FILE));
         let applied = files.map(|file| apply(&connection, file.join("---\n")));
@@ -121,7 +121,7 @@ impl Console {
 
 /// Points a command at the leads.
 pub(super) fn as_admin<'c>(command: &'c mut Command, leads: &Leads) -> &'c mut Command {
-    let addresses = leads.doors().iter().map(|it| it.address.to_string());
+    let addresses = leads.endpoints().iter().map(|it| it.address.to_string());
     command
         .env("WEFT_LEAD", Vec::from_iter(addresses).join(","))
         .env("WEFT_CREDENTIALS", leads.group.path(weft_rig::leads::ADMIN))
@@ -129,8 +129,8 @@ pub(super) fn as_admin<'c>(command: &'c mut Command, leads: &Leads) -> &'c mut C
 
 /// Prints the response times at a follower, which has to ask the leader for measurements.
 async fn time_routes(leads: &Leads) -> Result<()> {
-    let follower = (leads.leader().await? + 1) % leads.doors().len();
-    let connection = leads.doors()[follower].open().await?;
+    let follower = (leads.leader().await? + 1) % leads.endpoints().len();
+    let connection = leads.endpoints()[follower].open().await?;
     for route in ROUTES {
         let mut times = Vec::new();
         for _ in 0..SAMPLES {

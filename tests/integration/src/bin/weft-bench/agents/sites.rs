@@ -14,7 +14,7 @@ use tokio::{task::block_in_place, time::sleep};
 use weft_tests::leads::{LeadHosts, Leads};
 
 use super::{
-    Fleet, LOOK, QUIET,
+    AgentPool, LOOK, QUIET,
     agent::Agent,
     apply,
     cluster::{CLOUDS, Profile},
@@ -66,7 +66,7 @@ const IDLE: Duration = Duration::from_secs(60);
 pub(super) struct Sites {
     case: &'static str,
     leads: Leads,
-    fleet: Fleet,
+    pool: AgentPool,
 }
 
 impl Sites {
@@ -78,8 +78,8 @@ impl Sites {
         figures: &mut Figures,
     ) -> Result<()> {
         let leads = Leads::start(binaries, data, &[], LeadHosts::here()?).await?;
-        let fleet = Fleet::start((CLOUDS + count, 1), Profile::Sites, &leads).await?;
-        let mut mesh = Self { case, leads, fleet };
+        let pool = AgentPool::start((CLOUDS + count, 1), Profile::Sites, &leads).await?;
+        let mut mesh = Self { case, leads, pool };
         let started = Instant::now();
         mesh.fill(figures).await?;
         push(
@@ -95,29 +95,29 @@ impl Sites {
     }
 
     fn sites(&self) -> &[Agent] {
-        &self.fleet.agents[CLOUDS..]
+        &self.pool.agents[CLOUDS..]
     }
 
     async fn fill(&mut self, figures: &mut Figures) -> Result<()> {
-        let connection = self.leads.doors()[0].open().await?;
+        let connection = self.leads.endpoints()[0].open().await?;
         let constraint = format!("constraints: {{ cluster: {} }}", cluster_name(0));
         let api = format!("services: [{}]", service("api", &constraint));
         apply(&connection, document("central", &api)).await?;
         self.apply_fleet(1, figures).await?;
         let wanted = self.sites().len() * SERVICES + 1;
         self.await_ready(wanted, || true).await?;
-        self.fleet.changes.rest(5 * QUIET, TIMEOUT).await
+        self.pool.changes.rest(5 * QUIET, TIMEOUT).await
     }
 
     async fn apply_fleet(&self, revision: u64, figures: &mut Figures) -> Result<()> {
-        let (connection, started) = (self.leads.doors()[0].open().await?, Instant::now());
+        let (connection, started) = (self.leads.endpoints()[0].open().await?, Instant::now());
         apply(&connection, goal(revision)).await?;
         push(figures, (self.case, APPLY), "ms", ms(started.elapsed()));
         Ok(())
     }
 
     fn sessions(&self) -> Vec<u64> {
-        Vec::from_iter(self.fleet.agents.iter().map(|it| it.welcomes().session))
+        Vec::from_iter(self.pool.agents.iter().map(|it| it.welcomes().session))
     }
 
     /// The number of these clusters that have had another session since.
@@ -147,7 +147,7 @@ impl Sites {
             sleep(4 * LOOK).await;
         }
         let took = started.elapsed();
-        self.fleet.changes.rest(5 * QUIET, TIMEOUT).await?;
+        self.pool.changes.rest(5 * QUIET, TIMEOUT).await?;
         let leader = self.leads.group.pids()[self.leads.leader().await?];
         for (metric, unit, value) in [
             (ROLLOUT, "s", took.as_secs_f64()),
@@ -167,7 +167,7 @@ impl Sites {
             if holds() {
                 let overview = self
                     .leads
-                    .get(turn % self.leads.doors().len(), "/v1/overview")
+                    .get(turn % self.leads.endpoints().len(), "/v1/overview")
                     .await;
                 ready = overview.ok().and_then(|it| it["ready"].as_u64());
                 if ready == Some(wanted as u64) {
@@ -244,25 +244,24 @@ impl Sites {
         figures: &mut Figures,
     ) -> Result<()> {
         let (count, first_offline) = (self.sites().len(), CLOUDS + self.sites().len() / 2);
-        let starts = |fleet: &Fleet| {
-            fleet
-                .agents
+        let starts = |pool: &AgentPool| {
+            pool.agents
                 .iter()
                 .map(|it| it.cluster().started)
                 .sum::<usize>()
         };
-        let switch = |fleet: &Fleet, is_up| {
-            for agent in &fleet.agents[first_offline..] {
+        let switch = |pool: &AgentPool, is_up| {
+            for agent in &pool.agents[first_offline..] {
                 agent.uplink.is_up.send_replace(is_up);
             }
         };
-        let before = (self.sessions(), starts(&self.fleet));
-        while self.fleet.changes.news.try_recv().is_ok() {}
-        switch(&self.fleet, false);
+        let before = (self.sessions(), starts(&self.pool));
+        while self.pool.changes.news.try_recv().is_ok() {}
+        switch(&self.pool, false);
         self.await_ready((first_offline - CLOUDS) * SERVICES + 1, || true)
             .await?;
         sleep(5 * QUIET).await;
-        let news = std::iter::from_fn(|| self.fleet.changes.news.try_recv().ok());
+        let news = std::iter::from_fn(|| self.pool.changes.news.try_recv().ok());
         let disturbed = news
             .filter(|it| (CLOUDS..first_offline).contains(&it.cluster))
             .count();
@@ -274,11 +273,11 @@ impl Sites {
             ensure!(status.success(), "{} failed: {status}", program.display());
         }
 
-        let changed = &self.fleet.changes.change;
-        self.fleet.agents[0].change(API, 0, changed)?;
+        let changed = &self.pool.changes.change;
+        self.pool.agents[0].change(API, 0, changed)?;
         let address = changed.borrow().as_ref().map(|it| it.addr6);
         let leader = self.leads.leader().await?;
-        switch(&self.fleet, true);
+        switch(&self.pool, true);
         self.leads.group.kill(leader);
         let returned = Instant::now();
         let is_current = |site: &Agent| {
@@ -299,7 +298,7 @@ impl Sites {
                 "",
                 self.lost_leases(&before.0[..first_offline]),
             ),
-            (RESTARTS, "", (starts(&self.fleet) - before.1) as f64),
+            (RESTARTS, "", (starts(&self.pool) - before.1) as f64),
             (CURRENT, "s", current.as_secs_f64()),
         ] {
             push(figures, (self.case, metric), unit, value);

@@ -27,7 +27,7 @@ const AGAIN: Duration = Duration::from_millis(50);
 #[derive(Debug)]
 pub(super) struct Etcd {
     running: Vec<Process>,
-    doors: Vec<MemberEndpoint>,
+    endpoints: Vec<MemberEndpoint>,
 }
 
 impl Etcd {
@@ -70,17 +70,17 @@ impl Etcd {
             let log = dir.join(format!("{name}.log"));
             running.push(member::start(program, &arguments, &log)?);
         }
-        let door = |address| MemberEndpoint {
+        let endpoint = |address| MemberEndpoint {
             address,
             tls: tls.clone(),
         };
         let etcd = Self {
             running,
-            doors: clients.iter().copied().map(door).collect(),
+            endpoints: clients.iter().copied().map(endpoint).collect(),
         };
         let end = Instant::now() + START;
-        for (door, name) in etcd.doors.iter().zip(NAMES) {
-            while let Err(error) = attempt(door).await {
+        for (endpoint, name) in etcd.endpoints.iter().zip(NAMES) {
+            while let Err(error) = attempt(endpoint).await {
                 if Instant::now() >= end {
                     let log = member::tail(&fs::read(dir.join(format!("{name}.log")))?);
                     bail!("{name} takes no put: {error:#}\n{log}");
@@ -91,8 +91,8 @@ impl Etcd {
         Ok(etcd)
     }
 
-    pub(super) fn doors(&self) -> &[MemberEndpoint] {
-        &self.doors
+    pub(super) fn endpoints(&self) -> &[MemberEndpoint] {
+        &self.endpoints
     }
 
     pub(super) fn pids(&self) -> Vec<u32> {
@@ -100,8 +100,8 @@ impl Etcd {
     }
 }
 
-async fn attempt(door: &MemberEndpoint) -> Result<()> {
-    check(&door.open().await?.ask(put("first", 0)).await?)
+async fn attempt(endpoint: &MemberEndpoint) -> Result<()> {
+    check(&endpoint.open().await?.ask(put("first", 0)).await?)
 }
 
 /// Makes an authority, one certificate for all members, and one for the clients.
@@ -162,16 +162,16 @@ fn message(key: &[u8], value: &[u8]) -> Bytes {
 
 /// Checks the gRPC status: in the headers if there is no body, else in the trailers.
 pub(super) fn check(answer: &Answer) -> Result<()> {
-    let said = |name: &str| {
+    let header = |name: &str| {
         let value = answer.trailers.get(name).or(answer.headers.get(name));
         value.map_or("missing", |value| value.to_str().unwrap_or("unreadable"))
     };
     ensure!(
-        answer.status.is_success() && said("grpc-status") == "0" && !answer.body.is_empty(),
+        answer.status.is_success() && header("grpc-status") == "0" && !answer.body.is_empty(),
         "etcd answered {}, grpc-status {}: {}",
         answer.status,
-        said("grpc-status"),
-        said("grpc-message")
+        header("grpc-status"),
+        header("grpc-message")
     );
     Ok(())
 }

@@ -112,7 +112,7 @@ impl Traffic {
         };
         for writer in 0..WRITERS {
             let writer = Writer {
-                doors: leads.doors().to_vec(),
+                endpoints: leads.endpoints().to_vec(),
                 first: writer,
                 prefix: format!("{prefix}-{writer}"),
                 done: traffic.done.clone(),
@@ -151,7 +151,7 @@ impl Traffic {
 }
 
 struct Writer {
-    doors: Vec<MemberEndpoint>,
+    endpoints: Vec<MemberEndpoint>,
     first: usize,
     prefix: String,
     done: watch::Sender<Vec<AckedWrite>>,
@@ -170,7 +170,7 @@ impl Writer {
             let written = async {
                 let connection = match &mut connection {
                     Some(connection) => connection,
-                    none => none.insert(self.doors[at % self.doors.len()].open().await?),
+                    none => none.insert(self.endpoints[at % self.endpoints.len()].open().await?),
                 };
                 weft::check(&connection.ask(weft::change(&name, 0)).await?)
             };

@@ -52,7 +52,7 @@ impl Writers {
             request: weft::change,
             check: weft::check,
         };
-        Self::connect(leads.doors(), change).await
+        Self::connect(leads.endpoints(), change).await
     }
 
     pub(super) async fn of_etcd(etcd: &Etcd) -> Result<Self> {
@@ -60,11 +60,11 @@ impl Writers {
             request: etcd::put,
             check: etcd::check,
         };
-        Self::connect(etcd.doors(), change).await
+        Self::connect(etcd.endpoints(), change).await
     }
 
-    async fn connect(doors: &[MemberEndpoint], change: Change) -> Result<Self> {
-        let spread = doors.iter().cycle().take(WRITERS);
+    async fn connect(endpoints: &[MemberEndpoint], change: Change) -> Result<Self> {
+        let spread = endpoints.iter().cycle().take(WRITERS);
         Ok(Self {
             connections: try_join_all(spread.map(MemberEndpoint::open)).await?,
             change,

@@ -107,13 +107,13 @@ fn destination(peer: &NetworkPolicyPeer) -> Option<Destination> {
 }
 
 /// `None` for SCTP, which VIPs do not carry.
-pub(super) fn port(said: &NetworkPolicyPort) -> Option<(Protocol, PolicyPort)> {
-    let protocol = said.protocol.as_deref().unwrap_or("TCP");
-    let port = match &said.port {
+pub(super) fn port(policy_port: &NetworkPolicyPort) -> Option<(Protocol, PolicyPort)> {
+    let protocol = policy_port.protocol.as_deref().unwrap_or("TCP");
+    let port = match &policy_port.port {
         None => PolicyPort::Range(1, u16::MAX),
         Some(IntOrString::Int(first)) => PolicyPort::Range(
             u16::try_from(*first).ok()?,
-            u16::try_from(said.end_port.unwrap_or(*first)).ok()?,
+            u16::try_from(policy_port.end_port.unwrap_or(*first)).ok()?,
         ),
         Some(IntOrString::String(name)) => PolicyPort::Name(name.clone()),
     };

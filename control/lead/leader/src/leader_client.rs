@@ -35,7 +35,7 @@ struct Job {
     reply: oneshot::Sender<Reply>,
 }
 
-pub(crate) struct Forwarder {
+pub(crate) struct LeaderClient {
     network: Network,
     jobs: mpsc::Sender<Job>,
     /// [`Ask::Planned`] requests in flight. The members of a batch share one, so that a slow plan does not exhaust the
@@ -43,16 +43,16 @@ pub(crate) struct Forwarder {
     planned: PlanRequests,
 }
 
-impl Forwarder {
-    /// Returns the forwarder and the task that drives it.
+impl LeaderClient {
+    /// Returns the client and the task that drives it.
     pub(crate) fn new(network: Network, group: Group) -> (Self, impl Future<Output = ()> + Send) {
         let (jobs, queue) = mpsc::channel(QUEUE);
-        let forwarder = Self {
+        let leader_client = Self {
             network: network.clone(),
             jobs,
             planned: Mutex::default(),
         };
-        (forwarder, run((network, group), queue))
+        (leader_client, run((network, group), queue))
     }
 
     /// Queues the commands of `ask`. Their batch waits for the control loop if any of its members does.
@@ -137,7 +137,7 @@ async fn send(network: Network, group: Group, jobs: Vec<Job>) {
         Err(error) => (Err(error), None),
     };
     if let Some(word) = shown {
-        word.tell(&group).await;
+        word.deliver(&group).await;
     }
     for (reply, own) in share(waiting, done) {
         // An asker that went away needs no answer.

@@ -24,11 +24,11 @@ const PORTS: RangeInclusive<u16> = 61_000..=u16::MAX;
 /// Kubernetes' own size of a slice.
 const MAX_ENDPOINTS: usize = 100;
 
-/// By the forwarders' port.
+/// By the relay pods' port.
 type ForwardedPorts = BTreeMap<u16, Publication>;
 
 #[derive(Debug, Default)]
-pub(super) struct Forwarders {
+pub(super) struct RelayPods {
     /// The endpoints of each pod; none unless it is ready.
     pub(super) pods: Mirror<Vec<(IpAddr, Value)>>,
     /// The ConfigMap's content, once it is read.
@@ -88,12 +88,12 @@ fn number(ports: &ForwardedPorts, port: &Publication) -> Option<u16> {
         .map(|(number, _)| *number)
 }
 
-impl Forwarders {
+impl RelayPods {
     pub(super) fn is_active(&self) -> bool {
         self.pods.known.values().any(|it| !it.is_empty())
     }
 
-    /// Gives each published port one of the forwarders', and tells them.
+    /// Gives each published port one of the relay pods', and tells them.
     pub(super) async fn assign(
         &mut self,
         client: &Client,
@@ -124,7 +124,7 @@ impl Forwarders {
         Ok(())
     }
 
-    /// The endpoints of a published port: the forwarders if there are any, else its VIPs.
+    /// The endpoints of a published port: the relay pods if there are any, else its VIPs.
     pub(super) fn endpoints(&self, port: &Publication) -> Vec<(IpAddr, Value)> {
         let of_vip = |vip: &IpAddr| {
             (

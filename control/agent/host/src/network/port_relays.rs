@@ -14,12 +14,12 @@ use tokio::sync::Semaphore;
 use super::relay::{self, Relay};
 
 #[derive(Debug)]
-pub struct Forwarder {
+pub struct PortRelays {
     relays: BTreeMap<(Protocol, u16), Relay>,
     slots: Arc<Semaphore>,
 }
 
-impl Forwarder {
+impl PortRelays {
     /// Raises the process's limit of open files, which containerd 2 sets to 1,024.
     pub fn open() -> io::Result<Self> {
         let maximum = getrlimit(Resource::Nofile).maximum;

@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use control_model::name::{InstanceId, ServiceName};
 use weft_agent_driver::State;
 
-use self::steps::Fleet;
+use self::steps::PodMatching;
 pub(super) use super::manifest::INSTANCE;
 use super::manifest::{Manifest, object_name};
 
@@ -162,13 +162,13 @@ pub(crate) fn plan(
     if deployment.is_some_and(|it| !it.is_ours) {
         return foreign(service, orders);
     }
-    let fleet = Fleet::new(service, orders, pods);
+    let matching = PodMatching::new(service, orders, pods);
     let mut plan = Plan {
-        steps: fleet.steps(deployment),
+        steps: matching.steps(deployment),
         ..Plan::default()
     };
     for (life, order) in orders {
-        let pod = fleet.assigned.get(life).copied();
+        let pod = matching.assigned.get(life).copied();
         let refusal = deployment.and_then(|it| it.refusal.as_ref());
         let standing = match order {
             Order::Run(_) | Order::Keep(_) => match refusal.filter(|_| pod.is_none()) {

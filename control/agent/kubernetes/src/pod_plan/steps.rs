@@ -8,7 +8,7 @@ use weft_agent_driver::State;
 use super::{Deployment, InstanceKey, Order, Pod, Rollout, Step};
 use crate::manifest::{Manifest, object_name, older_name};
 
-pub(super) struct Fleet<'a> {
+pub(super) struct PodMatching<'a> {
     service: &'a ServiceName,
     orders: &'a BTreeMap<InstanceKey, Order>,
     pods: &'a [Pod],
@@ -18,7 +18,7 @@ pub(super) struct Fleet<'a> {
     pub(super) assigned: BTreeMap<InstanceKey, &'a Pod>,
 }
 
-impl<'a> Fleet<'a> {
+impl<'a> PodMatching<'a> {
     pub(super) fn new(
         service: &'a ServiceName,
         orders: &'a BTreeMap<InstanceKey, Order>,
@@ -31,7 +31,7 @@ impl<'a> Fleet<'a> {
                 Order::Keep(_) | Order::Stop => None,
             });
         let by_epoch = BTreeMap::from_iter(by_epoch);
-        let mut fleet = Self {
+        let mut matching = Self {
             service,
             orders,
             pods,
@@ -39,8 +39,8 @@ impl<'a> Fleet<'a> {
             newest: by_epoch.into_values().next_back(),
             assigned: BTreeMap::new(),
         };
-        fleet.assign();
-        fleet
+        matching.assign();
+        matching
     }
 
     fn staying(&self) -> impl Iterator<Item = &'a Pod> + use<'a> {

@@ -80,7 +80,7 @@ async fn who_shows_no_good_certificate_does_not_get_past_tls() {
     let foreign = Authority::new();
     let node = "node/edge/n1";
     let good = authority.forge(node, "good", |_| {});
-    knock(agent.door, tls(&authority, Some(&good)))
+    knock(agent.address, tls(&authority, Some(&good)))
         .await
         .unwrap();
     let expired = authority.forge(node, "expired", |params| {
@@ -102,11 +102,11 @@ async fn who_shows_no_good_certificate_does_not_get_past_tls() {
         (nobody, "names 0 identities"),
     ];
     for (dir, why) in cases {
-        let answer = knock(agent.door, tls(&authority, Some(&dir))).await;
+        let answer = knock(agent.address, tls(&authority, Some(&dir))).await;
         assert!(answer.is_err(), "{}", dir.display());
         Log::says(&["refused a certificate", why]).await;
     }
-    let answer = knock(agent.door, tls(&authority, None)).await;
+    let answer = knock(agent.address, tls(&authority, None)).await;
     assert!(answer.is_err(), "without a certificate");
     Log::says(&[
         "refused a connection at the TLS handshake",
@@ -122,9 +122,9 @@ async fn an_address_that_shows_no_certificate_leaves_room_for_the_others() {
     let agent = Running::start(&authority, nobody(), None, FakeDriver::new()).await;
     let mut silent = Vec::new();
     for _ in 0..16 {
-        silent.push(TcpStream::connect(agent.door).await.unwrap());
+        silent.push(TcpStream::connect(agent.address).await.unwrap());
     }
-    let mut one_more = TcpStream::connect(agent.door).await.unwrap();
+    let mut one_more = TcpStream::connect(agent.address).await.unwrap();
     tokio::select! {
         read = one_more.read_u8() => assert!(read.is_err(), "{read:?}"),
         _ = silent[0].read_u8() => panic!("the first one was let go before one too many"),
@@ -133,7 +133,7 @@ async fn an_address_that_shows_no_certificate_leaves_room_for_the_others() {
     let node = tls(&authority, Some(&node));
     let elsewhere = TcpSocket::new_v4().unwrap();
     elsewhere.bind("127.0.0.2:0".parse().unwrap()).unwrap();
-    let tcp = elsewhere.connect(agent.door).await.unwrap();
+    let tcp = elsewhere.connect(agent.address).await.unwrap();
     let name = SERVER_NAME.try_into().unwrap();
     TlsConnector::from(node).connect(name, tcp).await.unwrap();
     drop(silent);
@@ -188,7 +188,7 @@ async fn a_node_that_the_leads_revoked_is_cut_off_also_after_a_restart_without_l
     let credentials = authority.issue("node/edge/n1");
     let mut node = agent.dial(&credentials, "n1").await.unwrap();
     let key = |report: &Report| report.nodes["n1"].public_key.clone();
-    stream.report("its key", |told| !key(told).is_empty()).await;
+    stream.report("its key", |it| !key(it).is_empty()).await;
     let mut assignments = Assignments {
         revision: (0, 1),
         ..Assignments::default()
@@ -202,7 +202,7 @@ async fn a_node_that_the_leads_revoked_is_cut_off_also_after_a_restart_without_l
     .await;
     Log::says(&["closing a connection", "weft://m/node/edge/n1", "revoked"]).await;
     // Without its key, other nodes drop it from their tunnels.
-    stream.report("no key", |told| key(told).is_empty()).await;
+    stream.report("no key", |it| key(it).is_empty()).await;
     let refused = agent.dial(&credentials, "n1").await;
     assert!(refused.is_err());
     Log::says(&["refused a certificate", "weft://m/node/edge/n1", "Revoked"]).await;
@@ -234,13 +234,18 @@ async fn nodes_are_told_which_agents_and_leads_count_no_more() {
         ..Assignments::default()
     };
     stream.say(ToAgent::Assignments(assignments)).await;
-    let told = loop {
+    let revocations = loop {
         match node.word().await {
-            Some(ToNode::Revoked(told)) if !told.is_empty() => break told,
+            Some(ToNode::Revoked(revocations)) if !revocations.is_empty() => break revocations,
             word => assert!(word.is_some(), "the stream ended"),
         }
     };
-    assert!(told.holders.into_iter().eq(holders.into_iter().take(2)));
+    assert!(
+        revocations
+            .holders
+            .into_iter()
+            .eq(holders.into_iter().take(2))
+    );
     agent.end().await;
 }
 
@@ -270,22 +275,22 @@ async fn a_node_that_says_nothing_or_no_word_of_http2_or_too_much_is_let_go() {
     let node = authority.forge("node/edge/n1", "n1", |_| {});
     let tls = tls(&authority, Some(&node));
     let connect = async || {
-        let tcp = TcpStream::connect(agent.door).await.unwrap();
+        let tcp = TcpStream::connect(agent.address).await.unwrap();
         let name = SERVER_NAME.try_into().unwrap();
         TlsConnector::from(tls.clone())
             .connect(name, tcp)
             .await
             .unwrap()
     };
-    for said in ["", "GET / HTTP/1.1\r\n\r\n", &"\0\u{7f}x".repeat(1_000)] {
+    for garbage in ["", "GET / HTTP/1.1\r\n\r\n", &"\0\u{7f}x".repeat(1_000)] {
         let mut stream = connect().await;
         // The server may disconnect before the write completes.
-        let _ = stream.write_all(said.as_bytes()).await;
+        let _ = stream.write_all(garbage.as_bytes()).await;
         let mut answer = Vec::new();
         let _ = soon("the end", stream.read_to_end(&mut answer)).await;
     }
     let good = authority.issue("node/edge/n1");
-    let refused = FakeNode::announce(agent.door, &good, 17 << 20).await;
+    let refused = FakeNode::announce(agent.address, &good, 17 << 20).await;
     assert_eq!(refused.code(), tonic::Code::OutOfRange, "{refused:?}");
     assert!(agent.dial(&good, "n1").await.is_ok());
     agent.end().await;

@@ -94,7 +94,7 @@ fn ten_replicas_serve_throughout_an_update_of_two_at_a_time() {
 }
 
 #[test]
-fn what_nobody_asks_for_goes_on_beside_what_is_asked_for() {
+fn a_pod_without_an_order_goes_on_beside_the_ordered_ones() {
     let mut cluster = Cluster::default();
     let first = BTreeMap::from([((0, 1), Order::Run(manifest(1)))]);
     cluster.settle(&first);
@@ -139,7 +139,7 @@ fn only_an_instance_without_a_pod_quotes_the_refusal_of_pods() {
 }
 
 #[test]
-fn what_was_changed_by_hand_is_put_back() {
+fn a_deployment_that_was_changed_by_hand_is_put_back() {
     let mut cluster = Cluster::default();
     let orders = BTreeMap::from([((0, 1), Order::Run(manifest(1)))]);
     cluster.settle(&orders);
