@@ -396,8 +396,6 @@ pub(crate) fn settled(leads: &[Lead], id: u64) -> bool {
 mod tests {
     use std::fs;
 
-    use http::HeaderValue;
-
     use super::*;
     use crate::client::target::tests::by_token;
 

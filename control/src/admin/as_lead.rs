@@ -14,10 +14,7 @@ use control_api::{
 use weft_identity::fingerprints_of_file;
 use weft_lead::authority::seal;
 
-use crate::{
-    client::{ApiRequest, Leads},
-    credentials::random_secret,
-};
+use crate::{client::Leads, credentials::random_secret};
 
 const HOST_CA: &str = "/etc/weft/ca";
 /// The settings of that lead, beside its CA.

@@ -18,7 +18,7 @@ use crate::{
     admin::security::write_out,
     client::{ApiRequest, Leads, is_undone},
     terminal::Progress,
-    user::{Common, Format, Output},
+    user::{Common, Output},
 };
 
 /// Writes a backup of the leads' state to a file.

@@ -12,7 +12,7 @@ use std::{fs, iter::repeat, path::PathBuf, time::Duration};
 use anyhow::{Context, bail, ensure};
 use backon::Retryable;
 use clap::Args;
-use control_api::http::{Lead, LeadAdded, LeadRequest, Status};
+use control_api::http::{Lead, LeadAdded, LeadRequest};
 use k8s_openapi::api::{apps::v1::StatefulSet, batch::v1::Job};
 use kube::{
     Api, Client,

@@ -11,7 +11,7 @@ use control_api::{
 };
 use tokio::{sync::mpsc, time::timeout};
 use tokio_stream::{StreamExt, wrappers::ReceiverStream};
-use tonic::{Code, Request, Response, Status, Streaming};
+use tonic::{Request, Response, Status, Streaming};
 use weft_identity::{Credentials, Identity, Role};
 use weft_lead_access::{dial::dial_yielding, problem::Refusal};
 use weft_scavenger::Scavenger;

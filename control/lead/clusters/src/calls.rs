@@ -14,7 +14,7 @@ use std::{
 };
 
 use control_api::{
-    call::{CallOperation, Frame, Opening},
+    call::{Frame, Opening},
     permits::{KeyedPermit, KeyedSemaphore},
     stream::{Call, ToAgent},
 };

@@ -6,14 +6,9 @@ use control_model::{
     volume::{VolumeId, VolumeReport},
 };
 use http::StatusCode;
-use weft_testkit::wait::{undisturbed, wait_until};
+use weft_testkit::wait::undisturbed;
 
-use crate::{
-    agents::{TestAgent, running},
-    clusters::say,
-    goal,
-    mesh::{LIMIT, TestMesh},
-};
+use crate::{agents::TestAgent, clusters::say, goal, mesh::TestMesh};
 
 async fn connect(mesh: &TestMesh, cluster: &str) -> Result<TestAgent, String> {
     let (agent, _) = TestAgent::open(mesh, "a", cluster, None).await;

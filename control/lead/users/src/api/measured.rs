@@ -23,7 +23,7 @@ use control_planner::{
 };
 use control_state::{applications::AppState, base::KnowledgeBase};
 use tokio::time::timeout;
-use weft_lead_leader::{Lead, Live, ask::AskError};
+use weft_lead_leader::{Live, ask::AskError};
 
 use super::{Answer, Freshness, Read, Shared, Users, list, parse_name, scope::Scope, show::cause};
 

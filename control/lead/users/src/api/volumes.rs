@@ -144,7 +144,7 @@ pub(super) async fn remove(
     let parse = |field, text: Option<&String>| -> Result<Option<Name>, Refusal> {
         text.map(|text| parse_name(field, text)).transpose()
     };
-    let copy = query.copy.as_deref().map(|it| copy_name(it)).transpose()?;
+    let copy = query.copy.as_deref().map(copy_name).transpose()?;
     let command = Command::DeleteVolume {
         copy,
         slot,
