@@ -33,6 +33,7 @@ use super::*;
 mod again;
 mod agreement;
 mod clock;
+mod floor;
 mod large;
 mod pace;
 mod plan;

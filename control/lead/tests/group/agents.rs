@@ -176,7 +176,7 @@ impl TestAgent {
             session,
             revision: reached.as_ref().map(|it| it.state),
             reached,
-            version: "test".to_owned(),
+            version: mesh.agent_version.to_owned(),
             protocol: control_api::protocol::Protocol::OWN,
             records: None,
             term: None,
@@ -657,4 +657,19 @@ async fn an_agent_that_changes_leads_is_told_only_what_is_new() {
         Ok(())
     })
     .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_agent_from_before_the_floor_is_refused_with_the_remedy() {
+    let mut mesh = TestMesh::elected(&["a"]).await;
+    mesh.agent_version = "0.4.0";
+    let refusal = TestAgent::follow(&mesh, "a", "edge", None)
+        .await
+        .err()
+        .unwrap();
+    assert!(
+        refusal.message().contains("upgrade and restart it"),
+        "{refusal}"
+    );
+    mesh.end().await;
 }

@@ -113,33 +113,6 @@ async fn an_instance_that_no_goal_asks_for_is_listed_until_its_application_is_de
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_backup_of_a_later_feature_level_waits_until_every_lead_has_it() {
-    let mesh = TestMesh::elected(&["a"]).await;
-    let level = async || status(&mesh, "a").await.level >= LEVEL;
-    wait_until("the feature level", LIMIT, level).await;
-    let (_, backup) = mesh.ask("a", "GET", "/v1/backup", "").await;
-    // The other mesh has another CA.
-    let keys = weft_lead_authority::seal::backup_keys(&mesh.path().join("lead-a"));
-    let backup = control_state::backup::open(&backup, |it| {
-        weft_lead_authority::seal::open_with_any(&keys, it)
-    })
-    .unwrap();
-    mesh.end().await;
-    // A lead is away: who knows what level it has?
-    let behind = TestMesh::start_some(&["a", "b", "c"], &["a", "b"]).await;
-    let leader = behind.leader().await;
-    let ask = ("POST", "/v1/restore");
-    wait_until("the refusal", LIMIT, async || {
-        let (code, text) = behind.ask_now(&leader, ask, &backup, None).await;
-        assert_eq!(code, StatusCode::SERVICE_UNAVAILABLE, "{text}");
-        text.contains(&format!("feature level {LEVEL}"))
-    })
-    .await;
-    assert_eq!(incarnation(&behind, &leader).await, 0);
-    behind.end().await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn one_survivor_of_three_becomes_a_group_and_grows_again() {
     let mut mesh = TestMesh::start(&["a", "b", "c"]).await;
     let leader = mesh.leader().await;

@@ -68,6 +68,8 @@ pub(crate) struct TestMesh {
     pub(crate) relay: Option<weft_relay::Limits>,
     /// The `accepts.total` of the agents that connect afterwards.
     pub(crate) totals: BTreeMap<String, Total>,
+    /// The version in the agents' hellos.
+    pub(crate) agent_version: &'static str,
 }
 
 impl TestMesh {
@@ -164,6 +166,7 @@ impl TestMesh {
             console: ConsoleOptions::default(),
             relay: Some(weft_relay::Limits::default()),
             totals: BTreeMap::new(),
+            agent_version: "0.5.0",
         };
         for (name, listener) in listeners {
             if running.contains(&name.as_str()) {

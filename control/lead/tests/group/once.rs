@@ -1,10 +1,8 @@
 //! Changes with idempotency keys.
 
-use std::time::Duration;
-
 use control_api::http::{Application, ApplyResponse, ApplyResult, Problem, Status};
 use http::StatusCode;
-use weft_testkit::wait::{Stopwatch, wait_until};
+use weft_testkit::wait::wait_until;
 
 use crate::{
     goal,
@@ -87,30 +85,6 @@ async fn the_same_key_answers_the_same_on_every_lead_and_after_a_restart() {
     let (status, text) = mesh.ask_once(&y, DELETE, "", "gone").await;
     assert_eq!(status, StatusCode::OK, "{text}");
     assert!(names(&mesh, &y).await.is_empty());
-    mesh.end().await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn new_commands_wait_until_every_lead_says_that_it_knows_them() {
-    let mut mesh = TestMesh::start_some(&["a", "b", "c"], &["a", "b"]).await;
-    mesh.leader().await;
-    // The leader looks every lease: by then both have said their level, and the third has not.
-    let since = Stopwatch::start();
-    while since.had() < Duration::from_secs(2) {
-        let (status, _): (_, ApplyResponse) = mesh.post("a", APPLY.1, &goal("one")).await;
-        assert_eq!((status, level(&mesh, "a").await), (StatusCode::OK, 0));
-    }
-    wait_until("the refusal", LIMIT, async || {
-        let (status, text) = mesh.ask_now("b", APPLY, &goal("two"), Some("k")).await;
-        assert_eq!(status, StatusCode::SERVICE_UNAVAILABLE, "{text}");
-        text.contains("feature level 9")
-    })
-    .await;
-
-    mesh.start_lead("c").await;
-    leveled(&mesh, "c", 1).await;
-    let (status, text) = mesh.ask_once("b", APPLY, &goal("two"), "k").await;
-    assert_eq!(status, StatusCode::OK, "{text}");
     mesh.end().await;
 }
 

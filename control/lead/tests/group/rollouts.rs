@@ -43,21 +43,6 @@ async fn serving(goal: &str) -> Result<(TestMesh, TestAgent), String> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_new_mesh_takes_a_goal_that_needs_a_feature_level() {
-    undisturbed(async || {
-        let mut mesh = TestMesh::start_some(&["a", "b", "c"], &["a", "b"]).await;
-        let leader = mesh.leader().await;
-        mesh.start_lead("c").await;
-        let goal = goal("one") + "      volumes: [{ name: data, mountPath: /data }]\n";
-        let ask = ("POST", "/v1/applications");
-        let (status, text) = mesh.ask_now(&leader, ask, &goal, None).await;
-        mesh.end().await;
-        status.is_success().then_some(()).ok_or(text)
-    })
-    .await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_instance_in_a_lost_cluster_is_not_ready_and_waits_for_its_data() {
     undisturbed(async || {
         let goal = goal("one") + "      volumes: [{ name: data, mountPath: /data }]\n";

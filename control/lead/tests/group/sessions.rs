@@ -25,11 +25,9 @@ async fn apply_with(mesh: &TestMesh, field: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_listed_volume_is_logged_once_the_feature_level_allows_it() {
+async fn a_listed_volume_is_logged_and_its_order_names_it() {
     undisturbed(async || {
-        // The level stays at 0 until every lead has answered.
-        let mut mesh = TestMesh::start_some(&["a", "b", "c"], &["a", "b"]).await;
-        mesh.leader().await;
+        let mesh = TestMesh::elected(&["a"]).await;
         let mut agent = connect(&mesh, "edge").await?;
         let id = VolumeId {
             service: "shop/app/web".to_owned(),
@@ -45,7 +43,6 @@ async fn a_listed_volume_is_logged_once_the_feature_level_allows_it() {
         }];
         agent.say(FromAgent::Volumes(list)).await?;
         agent.is_renewed("a renewal").await?;
-        mesh.start_lead("c").await;
         apply_with(&mesh, "volumes: [{ name: data, mountPath: /data }]").await;
         let has_data = |agent: &TestAgent| {
             let mut wants = agent.assignments.list.iter().map(|order| &order.want);

@@ -275,3 +275,22 @@ fn an_epoch_that_was_never_issued_or_issued_twice_shows_lost_entries() {
     kb.recover("a");
     assert_eq!([steps(&kb, epoch), steps(&kb, next)], [None, None]);
 }
+
+#[test]
+fn an_old_backup_gets_the_migrations_of_a_rise() {
+    let mut old = World::new();
+    old.one(Command::RaiseLevel { level: 11 }).unwrap();
+    let mut old = settled(old, SHOP);
+    old.apply(&SHOP.replace("command: [stock]", "command: [next]"))
+        .unwrap();
+    let is_on_trial = |kb: &KnowledgeBase| {
+        let stock = &kb.applications().services()[&service("default/shop/stock")];
+        !stock.versions.earlier.is_empty()
+    };
+    assert!(!is_on_trial(&old.kb));
+    let mut empty = World::empty();
+    empty.one(Command::RaiseLevel { level: LEVEL }).unwrap();
+    assert!(is_on_trial(&restored(&empty.kb, &old.kb)));
+    old.one(Command::RaiseLevel { level: LEVEL }).unwrap();
+    assert!(is_on_trial(&old.kb));
+}
