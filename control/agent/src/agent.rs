@@ -210,6 +210,7 @@ impl Agent {
         let leads = LeadClient {
             leads: self.leads,
             term: succession.term,
+            last_lease: kept.lead_session.lease,
             lines,
             cluster: cluster.clone(),
             facts: known_facts,

@@ -86,6 +86,8 @@ pub struct LeadClient {
     pub leads: AddressBook,
     /// Set if this agent has taken over from another.
     pub term: Option<u64>,
+    /// The length of the lease before this agent started.
+    pub last_lease: Option<Duration>,
     pub lines: Arc<dyn LeadConnector>,
     pub cluster: String,
     pub facts: watch::Receiver<ClusterFacts>,
@@ -144,7 +146,7 @@ impl LeadClient {
     /// Follows leads until `shutdown`.
     pub async fn run(mut self, shutdown: CancellationToken) {
         let mut pause = SHORTEST_PAUSE;
-        let mut longest = LONGEST_PAUSE;
+        let mut longest = self.last_lease.map_or(LONGEST_PAUSE, longest_pause);
         let (mut failures, mut is_revoked) = (0, false);
         let known = self.leads.known();
         let answered = self

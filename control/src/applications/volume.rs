@@ -78,6 +78,14 @@ impl Delete {
         let given = options
             .iter()
             .filter_map(|(key, value)| Some(format!("{key}={}", value.as_ref()?)));
+        // Leads before 0.4.0 name no copies. They would ignore the option, and delete them all.
+        anyhow::ensure!(
+            self.copy.is_none()
+                || volumes_of(&self.common.leads, slot)?
+                    .iter()
+                    .all(|it| it.copy.is_some()),
+            "the lead is too old for --copy: upgrade the leads"
+        );
         let copy = self.copy.as_ref().map(|it| format!("copy={it}"));
         let query = given.chain(copy).collect::<Vec<_>>().join("&");
         let path = format!("/v1/volumes/{}/{}?{query}", slot.service, slot.instance);

@@ -22,13 +22,11 @@ use self::{
 };
 use crate::{
     access::{Grants, History, invalid, short},
-    applications::services_of,
     backup,
     base::KnowledgeBase,
     command::{Batch, Command, Once, Signed},
     idempotency::KEY_LIMIT,
     outcome::{Applied, Outcome, Refusal},
-    query::data,
     query::joins::check_room,
 };
 
@@ -355,11 +353,7 @@ fn migrate(kb: &mut KnowledgeBase, before: u32) {
     }
     volumes::record_running_volumes(kb);
     if before < Feature::SafeData.level() && kb.meta.supports(Feature::SafeData) {
-        let services = kb.applications.iter().flat_map(|it| services_of(it.1));
-        let services = services.filter(|it| data::has_own_host_path(kb, it));
-        for service in Vec::from_iter(services) {
-            volumes::record_mounted_volumes(kb, &service);
-        }
+        volumes::record_host_paths(kb);
     }
     if before < Feature::Grants.level() && kb.meta.supports(Feature::Grants) {
         let used = Grants::used_in(kb);

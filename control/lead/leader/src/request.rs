@@ -160,12 +160,13 @@ impl AskError {
 }
 
 /// Whether a command is accepted while the disks are full. Audit records are, since they precede repairs such as
-/// replacing a lead. So are revocations, which cannot wait.
+/// replacing a lead. So are revocations, which cannot wait, and a rise of the level, for which agents may wait.
 pub(crate) fn is_urgent(command: &Command) -> bool {
     match command {
         Command::Once(once) => is_urgent(&once.command),
         Command::Signed(signed) => signed.command == Command::Tick || is_urgent(&signed.command),
-        Command::RevokeCertificate { .. }
+        Command::RaiseLevel { .. }
+        | Command::RevokeCertificate { .. }
         | Command::RevokeToken { .. }
         | Command::RevokeJoinString { .. }
         | Command::Withdraw { .. } => true,

@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use control_state::{command::Command, query::fencing};
+use control_state::{command::Command, mode::Mode, query::fencing};
 use netmanager_api::beat;
 use tokio::time::Instant;
 use weft_identity::CertificateInfo;
@@ -23,7 +23,7 @@ pub(crate) async fn run(lead: Arc<Lead>) {
         if std::mem::replace(&mut seen, lead.replica.applied()) != seen {
             (changed, written) = (Instant::now(), Instant::now());
         }
-        if !lead.leads() || !lead.has_majority() {
+        if !lead.leads() || !lead.has_majority() || lead.mode() == Mode::BelowFloor {
             continue;
         }
         rewind(&lead).await;

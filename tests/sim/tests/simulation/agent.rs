@@ -345,6 +345,7 @@ impl Seat {
         let (claims, mut reported) = (&self.setup.claims, facts(self.position));
         claims.override_in(&mut reported);
         let mut leads = LeadClient {
+            last_lease: kept.lead_session.lease,
             namespaces: claims.namespaces.clone(),
             total: control_model::placement::Total::default(),
             declared: None,

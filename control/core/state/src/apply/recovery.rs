@@ -97,6 +97,9 @@ pub(super) fn resume(kb: &mut KnowledgeBase) -> Outcome {
     for (slot, epoch) in Vec::from_iter(gone.map(|(slot, it)| (slot.clone(), *it.0))) {
         slots::stop_binding(kb, &slot, epoch);
     }
+    if kb.meta.supports(Feature::MigratedRestores) {
+        super::volumes::record_host_paths(kb);
+    }
     kb.recovery.revise_all(&kb.meta, &kb.applications);
     Ok(Applied::Changed)
 }

@@ -114,6 +114,8 @@ pub(super) fn restore(kb: &mut KnowledgeBase, backup: &KnowledgeBase) -> Outcome
     if new.meta.supports(Feature::MigratedRestores) && backup.meta.level() < new.meta.level() {
         new.settle();
         super::migrate(&mut new, backup.meta.level());
+        // The end of the relearning records them where they run.
+        volumes::untie_host_paths(&mut new, backup);
     }
     *kb = new;
     Ok(Applied::Changed)

@@ -261,6 +261,29 @@ pub(super) fn record_running_volumes(kb: &mut KnowledgeBase) {
     }
 }
 
+/// Ties each instance with a `hostPath` of its own to its present host, unless that has a record.
+pub(super) fn record_host_paths(kb: &mut KnowledgeBase) {
+    let services = kb
+        .applications
+        .iter()
+        .flat_map(|it| crate::applications::services_of(it.1));
+    let services = services.filter(|it| data::has_own_host_path(kb, it));
+    for service in Vec::from_iter(services) {
+        record_mounted_volumes(kb, &service);
+    }
+}
+
+/// Drops the records of the `hostPath`s that tied no slot in `backup`. Their instances may have moved since.
+pub(super) fn untie_host_paths(kb: &mut KnowledgeBase, backup: &KnowledgeBase) {
+    for (slot, mut records) in kb.volumes.volumes().clone() {
+        let known = backup.volumes.volumes_of(&slot);
+        records.retain(|it| {
+            it.host_path.is_none() || known.iter().any(|own| own.host_path == it.host_path)
+        });
+        put_volumes(kb, &slot, records);
+    }
+}
+
 /// Records the volumes that a service's instances already have and that its new template calls local.
 pub(super) fn record_mounted_volumes(kb: &mut KnowledgeBase, name: &ServiceName) {
     let Some(template) = kb.applications.service(name).map(|it| it.template.clone()) else {

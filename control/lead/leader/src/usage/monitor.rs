@@ -11,12 +11,12 @@ use control_planner::{
     measured::{Demands, Inventory, NetworkLoad, Readings, Regressions, Sampler, Smoother},
 };
 use control_raft::pieces;
-use control_state::{command::Command, fleets::FleetStep};
+use control_state::{command::Command, fleets::FleetStep, mode::Mode};
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
 use super::collect;
 use crate::{
-    ask::{Answer, Ask},
+    ask::{Answer, Ask, AskError},
     lead::Lead,
     records::{Learnt, Records},
     usage_state::{Batch, Live, lock},
@@ -118,9 +118,10 @@ pub(super) async fn run(lead: &Lead) {
         let stepped = lead.workers.work(move || {
             let inventory = replica.read(|base| Inventory::of(base, log_now_ms));
             let (mut commands, rates) = monitor.step(&inventory, &reports, now);
-            commands.extend(replica.read(|base| match base.recovery().is_relearning() {
-                true => Vec::new(),
-                false => monitor.waves.step(base, &monitor.live.calls, log_now_ms),
+            // A wave must not use up its pause while no calls are reported.
+            commands.extend(replica.read(|base| match Mode::of(base) {
+                Mode::Normal => monitor.waves.step(base, &monitor.live.calls, log_now_ms),
+                _ => Vec::new(),
             }));
             let booked = records.ledger.book(&rates, now.unix_ms);
             let measured = (&monitor.live.calls, &monitor.live.instances);
@@ -173,7 +174,7 @@ async fn scale(lead: &Lead, commands: Vec<Command>) {
     for commands in pieces(commands) {
         let done = match lead.answer(Ask::Propose(commands.clone())).await {
             Ok(Answer::Done(done)) => done,
-            Ok(_) => return,
+            Ok(_) | Err(AskError::BelowFloor | AskError::Relearning) => return,
             Err(error) => {
                 tracing::warn!(
                     %error,

@@ -166,6 +166,42 @@ fn a_host_path_of_the_last_release_ties_its_slot_to_its_host_once_the_level_rise
 }
 
 #[test]
+fn a_backup_of_the_last_release_ties_a_host_path_to_where_its_instance_runs_now() {
+    let mut world = World::new();
+    world.one(Command::RaiseLevel { level: 15 }).unwrap();
+    world.use_workers();
+    deploy(
+        &mut world,
+        "command: [db], volumes: [{ name: d, mountPath: /d, hostPath: /srv }]",
+    );
+    let backup = world.kb.sketch();
+    let moved = request_move(&world.kb, &slot(SLOT), &name("fog"), world.now_ms);
+    world.one(moved.unwrap()).unwrap();
+    world.settle();
+    let epoch = live(&world).0;
+
+    let mut empty = World::empty().kb;
+    (*empty.raw().level, *empty.raw().index) = (LEVEL, world.kb.meta().index());
+    (world.kb, world.replica) = (empty.clone(), empty);
+    world.one(Command::Restore(Box::new(backup))).unwrap();
+    for cluster in ["cloud", "fog", "edge"] {
+        world.register(cluster);
+    }
+    world.report();
+    let kb = &world.kb;
+    let ends_ms = (kb.recovery()).relearning_ends_ms(kb.meta(), kb.clusters(), kb.declared());
+    world.now_ms = world.now_ms.max(ends_ms.unwrap());
+    world.one(Command::Resume).unwrap();
+    world.run(30);
+    assert_eq!(live(&world), (epoch, "fog"));
+    let records = world.kb.volumes().volumes_of(&slot(SLOT));
+    assert_eq!(
+        Vec::from_iter(records.iter().map(|it| it.cluster.as_str())),
+        ["fog"]
+    );
+}
+
+#[test]
 fn a_goal_with_safe_defaults_is_valid_and_can_restore_its_backups() {
     let path = "{ name: logs, mountPath: /logs, hostPath: /srv }";
     let own = "{ name: d, mountPath: /d }";

@@ -119,6 +119,7 @@ impl Agent {
             revoked: RevokedList::default(),
         });
         let client = LeadClient {
+            last_lease: None,
             declared: None,
             namespaces: None,
             total: control_model::placement::Total::default(),
