@@ -257,13 +257,7 @@ impl Cluster {
                 )
             });
             NodePods {
-                // An older NetManager names no pods.
-                is_current: node.standing(now) == NodeAvailability::Ready
-                    && node
-                        .known
-                        .endpoints
-                        .iter()
-                        .all(|it| it.instance.is_none() || !it.pod.is_empty()),
+                is_current: node.standing(now) == NodeAvailability::Ready,
                 endpoints: endpoints.collect(),
                 misbound_ports: node.measured.misbound_ports.clone(),
             }

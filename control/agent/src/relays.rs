@@ -36,7 +36,7 @@ impl Relays {
         self.welcome_relays = relays;
     }
 
-    /// Takes the list in a lead's conditions. A lead of 0.1.0 says nothing of relays, which withdraws none.
+    /// Takes the list in a lead's conditions. A new leader may not know the relays yet, which withdraws none.
     pub(crate) fn heard(&mut self, standalone: Option<Vec<String>>) {
         if standalone.is_none() && !self.welcome_relays {
             return;
@@ -141,7 +141,7 @@ mod tests {
             (false, None, None),
             (true, None, list(&["a:1"])),
             (true, list(&["relay:1"]), list(&["relay:1", "a:1"])),
-            // A lead of 0.1.0, and a new one under such a leader.
+            // The leader has not heard from the relays yet.
             (false, None, list(&["relay:1", "a:1"])),
             (true, None, list(&["relay:1", "a:1"])),
             (false, list(&["relay:1"]), list(&["relay:1"])),

@@ -108,7 +108,7 @@ pub struct Measured {
     /// The paths at which a goal's pod has a `VOLUME` of an image, by [`Endpoint::addr6`].
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub image_volumes: BTreeMap<Ipv6Addr, BTreeSet<String>>,
-    /// `None` from a NetManager that has just started, or that is too old to count.
+    /// `None` from a NetManager that has just started.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub traffic: Option<NodeTraffic>,
     /// The reason why the kernel lacks the newest table; empty if it has that.
@@ -146,9 +146,8 @@ pub struct NodeTraffic {
     /// The percentage of lost round trips to each lossy peer, by node number.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub loss: BTreeMap<u32, u8>,
-    /// `None` from an older node.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub tunnels: Option<Vec<TunnelTraffic>>,
+    /// 0.5.0 needs it even if it is empty.
+    pub tunnels: Vec<TunnelTraffic>,
     /// Bytes per second to each called service and back, by its number in the table.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub directions: BTreeMap<u32, [u64; 2]>,
@@ -234,7 +233,7 @@ pub struct DrainingFlows {
     pub flows: u64,
 }
 
-/// One node's pods according to the Kubernetes API server.
+/// One node's pods according to the Kubernetes API server. 0.5.0 needs `admitted` and `residents` even if they are empty.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Pods {
     /// Instances by pod UID. An unlisted pod is only a client, whatever it claims.
@@ -243,15 +242,15 @@ pub struct Pods {
     /// The namespaces whose pods are attached without opting in.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub namespaces: BTreeSet<String>,
-    /// The UIDs of the pods whose callees are in the node's table. Others wait for that. `None` from an agent of 0.3.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub admitted: Option<BTreeSet<String>>,
+    /// The UIDs of the pods whose callees are in the node's table. Others wait for that.
+    #[serde(default)]
+    pub admitted: BTreeSet<String>,
     /// True if the agent has no table for the node, and no lead to ask.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub wants_table: bool,
-    /// By [`PodRef::key`](crate::cni::PodRef::key). `None` from an agent of 0.4.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub residents: Option<BTreeMap<String, Resident>>,
+    /// By [`PodRef::key`](crate::cni::PodRef::key).
+    #[serde(default)]
+    pub residents: BTreeMap<String, Resident>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

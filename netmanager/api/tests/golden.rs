@@ -188,9 +188,6 @@ fn the_table_is_written_as_before() {
     golden(
         "to_node_pods",
         &ToNode::Pods(Pods {
-            residents: None,
-            admitted: None,
-            wants_table: false,
             instances: pods,
             ..Pods::default()
         }),

@@ -57,7 +57,7 @@ impl Node {
 
     /// The pod as the agent has listed it.
     pub(super) fn resident(&self, pod: &PodRef) -> Option<&Resident> {
-        let resident = self.pods.as_ref()?.residents.as_ref()?.get(&pod.key());
+        let resident = self.pods.as_ref()?.residents.get(&pod.key());
         resident.filter(|it| pod.uid.is_empty() || it.uid == pod.uid)
     }
 
@@ -118,7 +118,7 @@ impl Node {
     pub(super) async fn take_pods(&mut self, pods: Option<Pods>) {
         let mut next = self.attachments.clone();
         if let Some(pods) = &pods {
-            pods.residents.iter().for_each(|it| next.add_uids(it));
+            next.add_uids(&pods.residents);
             next.identify(&pods.instances);
             if let Some(chainer) = &self.parts.chainer {
                 chainer.set_namespaces(pods.namespaces.clone());

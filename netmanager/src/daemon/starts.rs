@@ -56,17 +56,18 @@ impl PendingStarts {
     /// Lets the pods go on that the agent has admitted, or whose time is up. Admissions count only once the tables that came
     /// before them are applied.
     pub(super) fn release(&mut self, node: &Node, queued_tables: usize) {
-        let has_older_agent = node.pods.as_ref().is_some_and(|it| it.residents.is_none());
         for (pod, _, reply) in self.lookups.extract_if(.., |(pod, deadline, _)| {
-            has_older_agent || node.resident(pod).is_some() || Instant::now() >= *deadline
+            node.resident(pod).is_some() || Instant::now() >= *deadline
         }) {
             let pod = node.resident(&pod).cloned();
             let _ = reply.send(Reply::Found { pod });
         }
         let is_admitted = |start: &Start| match &node.pods {
-            Some(pods) => pods.admitted.as_ref().is_none_or(|it| {
-                queued_tables == 0 && !node.new_callees.is_waiting() && it.contains(&start.uid)
-            }),
+            Some(pods) => {
+                queued_tables == 0
+                    && !node.new_callees.is_waiting()
+                    && pods.admitted.contains(&start.uid)
+            }
             None => node.parts.settings.enrolment.is_none(),
         };
         for start in self

@@ -113,7 +113,7 @@ impl Node {
             responses: self.balancer.callers.clone(),
             backends: self.balancer.backends.clone(),
             loss: self.sight.loss.clone(),
-            tunnels: Some(self.tunnel_meter.rows.clone()),
+            tunnels: self.tunnel_meter.rows.clone(),
             directions: self.destinations.directions.clone(),
         }))
     }

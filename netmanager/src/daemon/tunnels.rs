@@ -52,7 +52,7 @@ const LOOK_WHILE_MOVING: Duration = Duration::from_millis(250);
 /// An old device that receives nothing for this long is unused, since peers probe every second.
 const QUIET: Duration = Duration::from_secs(5);
 /// Time from the daemon's start, or the end of a renewal, until it renews a tunnel of another version. Nodes that are
-/// upgraded together then share one renewal. Peers have ended theirs by then: those of 0.1.0 lose packets otherwise.
+/// upgraded together then share one renewal.
 const RENEWAL_DELAY: Duration = Duration::from_secs(30);
 /// Maximum delay of map updates while a peer is configured. That takes milliseconds, or tens of them if a userspace
 /// tunnel must start.

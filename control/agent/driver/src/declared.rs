@@ -22,7 +22,7 @@ pub struct Answers {
     pub goals: GoalStates,
     /// `None` until a lead has sent them.
     pub imports: Option<Imports>,
-    /// `None` until a lead has sent them; older leads never do.
+    /// `None` until a lead has sent them.
     pub names: Option<Names>,
     /// The time of a later election than this agent's.
     pub elected_ms: Option<i64>,

@@ -108,7 +108,7 @@ pub(crate) struct Manifest {
     pub(crate) is_restricted: bool,
     /// The manifest for the other level of Pod Security.
     pub(crate) counterpart: Option<Arc<Manifest>>,
-    /// For a check: the manifest of the instance that follows it. Leads of 0.4.0 do not send its order.
+    /// For a check: the manifest of the instance that follows it.
     pub(crate) successor: Option<Arc<Manifest>>,
 }
 

@@ -67,7 +67,7 @@ impl Cluster {
         let mut all = scheduled.clone();
         for (node, pods) in &mut all {
             pods.wants_table = now >= first_tables && self.tables.lacks(node);
-            let admitted = pods.admitted.insert(BTreeSet::new());
+            let admitted = &mut pods.admitted;
             let Some((table, residents)) =
                 self.tables.get(node).zip(self.tables.pods.labels.get(node))
             else {
@@ -163,10 +163,7 @@ mod tests {
                     start + Duration::from_secs(seconds),
                 )
                 .unwrap();
-            assert_eq!(
-                Vec::from_iter(published["n1"].admitted.iter().flatten()),
-                admitted
-            );
+            assert_eq!(Vec::from_iter(&published["n1"].admitted), admitted);
         }
     }
 }

@@ -146,7 +146,7 @@ impl<'a> TrafficSums<'a> {
             .iter()
             .map(|it| (it.node, it.bytes_s))
             .collect();
-        let tunnels = BTreeMap::from_iter(traffic.tunnels.iter().flatten().map(|it| (it.node, it)));
+        let tunnels = BTreeMap::from_iter(traffic.tunnels.iter().map(|it| (it.node, it)));
         for peer in &table.peers {
             let Some((cluster, _)) = peer.name.split_once('/') else {
                 continue;
@@ -211,12 +211,11 @@ pub(crate) fn usage<'a>(
     now: Instant,
 ) -> Usage {
     let mut sums = TrafficSums::default();
-    let (mut counts_traffic, mut counts_tunnels) = (true, true);
+    let mut counts_traffic = true;
     for (node, table) in nodes {
         match (node.traffic(now), table) {
             (Some(traffic), Some(table)) => {
                 counts_traffic &= !traffic.is_partial;
-                counts_tunnels &= traffic.tunnels.is_some();
                 sums.add(traffic, &node.known.endpoints, table);
             }
             _ => counts_traffic &= !node.may_have_callers(now),
@@ -235,7 +234,7 @@ pub(crate) fn usage<'a>(
     let entering = entering.filter_map(|((service, policy), rate)| {
         Some(EnteringUsage {
             service: service.parse().ok()?,
-            policy: Some(policy),
+            policy,
             rate,
         })
     });
@@ -260,10 +259,7 @@ pub(crate) fn usage<'a>(
             })
         });
     // The bytes that one node fails to count would seem lost.
-    let tunnels = sums
-        .tunnels
-        .into_values()
-        .filter(|_| counts_traffic && counts_tunnels);
+    let tunnels = sums.tunnels.into_values().filter(|_| counts_traffic);
     let directions = sums
         .directions
         .into_iter()

@@ -43,7 +43,6 @@ impl<'a> View<'a> {
             &adapted.runtime,
             resolved,
         );
-        needs.host_field = run.host_field();
         if let Some(group) = run.group.as_ref().filter(|it| !it.node_selector.is_empty()) {
             needs.labels = &group.node_selector;
         }
@@ -235,9 +234,6 @@ fn lacks_disk(run: &Run, host: &HostFacts) -> Option<String> {
 
 /// The reason why a host does not meet an instance's needs.
 fn mismatch(needs: &NodeNeeds<'_>, host: &HostFacts) -> Option<String> {
-    if needs.admits(host) {
-        return None;
-    }
     let arch = match host.arch.as_str() {
         "" => "of unknown architecture",
         known => known,
@@ -246,20 +242,18 @@ fn mismatch(needs: &NodeNeeds<'_>, host: &HostFacts) -> Option<String> {
         let names: Vec<_> = names.iter().map(String::as_str).collect();
         names.join(" or ")
     };
+    // An unknown architecture may run any image.
+    let platforms = needs.image_arch.filter(|_| !host.arch.is_empty());
     let mut labels = needs.labels.iter();
     let lacking = labels.find(|(key, value)| host.labels.get(*key) != Some(*value));
     Some(if let Some((key, value)) = lacking {
         format!("lacks the label {key}={value} (nodeSelector)")
     } else if !needs.arch.is_empty() && !needs.arch.contains(&host.arch) {
         format!("is {arch}, not {} (constraints.arch)", list(needs.arch))
-    } else if let Some(platforms) = needs.image_arch.filter(|it| !it.contains(&host.arch)) {
+    } else if let Some(platforms) = platforms.filter(|it| !it.contains(&host.arch)) {
         format!("is {arch}, and the image is for {}", list(platforms))
-    } else if needs.needs_options && !host.knows_options {
-        "is too old for the container's options: upgrade it".to_owned()
-    } else if needs.limits_egress && !host.limits_egress {
-        "is too old for limits.egressBandwidth: upgrade it".to_owned()
-    } else if let Some(field) = needs.host_field.filter(|_| !host.is_current_host()) {
-        format!("is too old for {field}: upgrade it")
+    } else if !needs.needs_runtime || !host.takes_no_images() {
+        return None;
     } else if !host.runtime_failure.is_empty() {
         format!("has no working {NO_RUNTIME}: {}", host.runtime_failure)
     } else {

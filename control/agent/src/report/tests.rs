@@ -246,7 +246,7 @@ fn answering(peer: u32) -> Measured {
     }
 }
 
-/// The only form in which a node of 0.1.0 names a fault.
+/// A fault without a cause.
 fn silent(peer: u32) -> Measured {
     Measured {
         unreachable: vec![peer],

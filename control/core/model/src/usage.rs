@@ -98,7 +98,7 @@ pub struct Usage {
     pub tunnels: Vec<TunnelUsage>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub directions: Vec<DirectionUsage>,
-    /// False if traffic may be missing, for example because a node's NetManager is too old to count it. The rates are
+    /// False if traffic may be missing, for example because a node's NetManager has just started. The rates are
     /// then lower bounds, and an absent link is unknown rather than idle.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub counts_traffic: bool,
@@ -117,9 +117,7 @@ pub struct LinkUsage {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EnteringUsage {
     pub service: ServiceName,
-    /// `None` from an older agent, which adds up all policies.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub policy: Option<PolicyName>,
+    pub policy: PolicyName,
     pub rate: Rate,
 }
 
@@ -217,7 +215,7 @@ pub struct PeerUsage {
     pub cluster: Name,
     /// Bytes per second, in both directions together.
     pub bytes_s: u64,
-    /// The loss on the paths that those bytes take; `None` from an older agent.
+    /// The loss on the paths that those bytes take; `None` if there are no bytes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub loss: Option<Loss>,
 }
@@ -410,7 +408,7 @@ mod tests {
     fn entering(rates: impl IntoIterator<Item = u64>) -> Usage {
         let entering = rates.into_iter().map(|rate| EnteringUsage {
             service: "shop/bookinfo/details".parse().unwrap(),
-            policy: None,
+            policy: "closest".to_owned().try_into().unwrap(),
             rate: Rate {
                 milli_calls_s: rate,
                 bytes_s: rate,

@@ -337,7 +337,7 @@ mod tests {
         let sizes = |clusters: usize, rows: usize| -> Vec<usize> {
             let row = EnteringUsage {
                 service: "a/b/c".parse().unwrap(),
-                policy: None,
+                policy: "closest".to_owned().try_into().unwrap(),
                 rate: Rate::default(),
             };
             let usage = Arc::new(Usage {

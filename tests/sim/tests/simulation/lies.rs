@@ -162,7 +162,7 @@ impl Liar<'_> {
                 json!({ "milli_calls_s": self.figure(), "milli_failures_s": self.figure() });
             outbox.usage = Some(Arc::new(parse(json!({
                 "links": [{ "from": from.service, "to": to.service, "policy": "closest", "rate": rate }],
-                "entering": [{ "service": to.service, "rate": rate }],
+                "entering": [{ "service": to.service, "policy": "closest", "rate": rate }],
                 "instances": [{ "id": to, "cpu_milli": self.figure() }],
                 "responses": [{ "from": from.service, "to": to.service, "responses": responses }],
                 "backends": [{ "service": to.service, "instance": to.instance, "epoch": to.epoch, "responses": responses, "milli_flows_s": 1_000, "waiting": 1_000 }],

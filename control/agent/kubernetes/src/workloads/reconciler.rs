@@ -82,20 +82,8 @@ pub(crate) fn changes(
     client: &Client,
 ) -> impl Stream<Item = Result<Change, watcher::Error>> + Send + use<> {
     let own = format!("{MANAGED_BY}={MANAGER}");
-    // An older chart gives no right to them, which must not stop the agent.
-    let older =
-        follow(Api::all(client.clone()), OLDER_VERSION_OF, Change::Older).filter(|change| {
-            if let Err(error) = change {
-                tracing::warn!(
-                    %error,
-                    help = "harmless if rare; else check the Kubernetes API, and restore missing rights with helm upgrade",
-                    "failed to watch ReplicaSets"
-                );
-            }
-            std::future::ready(change.is_ok())
-        });
     stream::select_all([
-        older.boxed(),
+        follow(Api::all(client.clone()), OLDER_VERSION_OF, Change::Older),
         follow_by(
             Api::all(client.clone()),
             pod_events::selection(),
@@ -607,7 +595,7 @@ impl Worker {
         };
         let mut by_node = residents.residents();
         for (node, pods) in &mut instances {
-            pods.residents = Some(by_node.remove(node.as_str()).unwrap_or_default());
+            pods.residents = by_node.remove(node.as_str()).unwrap_or_default();
         }
         update(&self.pods, instances);
         update(&self.labels, residents.labels());

@@ -181,7 +181,7 @@ fn instances_calls_add_up_by_link_and_policy_and_all_others_enter() {
     };
     let entering = |name, calls_s| EnteringUsage {
         service: DETAILS.parse().unwrap(),
-        policy: Some(policy(name)),
+        policy: policy(name),
         rate: rate(calls_s),
     };
     let want = Usage {
@@ -267,20 +267,15 @@ fn refusals_add_up_by_callee_and_bytes_by_the_peer_s_cluster() {
             .map(|node| PeerTraffic { node, bytes_s: 10 })
             .into(),
         loss: [(7, 10)].into(),
-        tunnels: Some(Vec::from([(7, 900, 30), (8, 100, 70)].map(
-            |(node, sent, queue_us)| TunnelTraffic {
+        tunnels: Vec::from([(7, 900, 30), (8, 100, 70)].map(|(node, sent, queue_us)| {
+            TunnelTraffic {
                 node,
                 bytes_s: [sent, 1],
                 queue_us: Some(queue_us),
-            },
-        ))),
+            }
+        })),
         ..NodeTraffic::default()
     };
-    let older = node(Some(NodeTraffic::default()), now);
-    assert_eq!(
-        usage_of([node(Some(traffic.clone()), now), older], now).tunnels,
-        []
-    );
     let usage = usage_of(vec![node(Some(traffic), now); 2], now);
     let want = TunnelUsage {
         cluster: "fog".parse().unwrap(),

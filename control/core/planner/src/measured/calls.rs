@@ -124,7 +124,7 @@ fn spread_calls(usage: &Usage) -> impl Iterator<Item = (&ServiceName, Rate)> {
     let links = usage.links.iter().map(|it| (&it.to, it.policy, it.rate));
     let entering = usage.entering.iter();
     links
-        .chain(entering.filter_map(|it| Some((&it.service, it.policy?, it.rate))))
+        .chain(entering.map(|it| (&it.service, it.policy, it.rate)))
         .filter(|(_, policy, _)| match policy.0 {
             Policy::Balanced | Policy::LeastLoaded => true,
             Policy::Closest | Policy::Greenest | Policy::Sticky | Policy::Instance => false,
@@ -450,7 +450,7 @@ mod tests {
             let mut entering = Reports::idle();
             entering.of("edge").entering.push(EnteringUsage {
                 service: of_shop("front"),
-                policy: Some(policy),
+                policy,
                 rate: calls(20),
             });
             assert_eq!(degraded(entering, 0), want);

@@ -167,7 +167,7 @@ mod tests {
             let usage = |calls: &u64| Usage {
                 entering: vec![EnteringUsage {
                     service: "default/shop/api".parse().unwrap(),
-                    policy: None,
+                    policy: "closest".to_owned().try_into().unwrap(),
                     rate: Rate {
                         milli_calls_s: *calls,
                         bytes_s: 7,

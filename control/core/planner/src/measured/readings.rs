@@ -41,7 +41,6 @@ pub type InstanceReadings = BTreeMap<ServiceName, Vec<InstanceReading>>;
 pub struct InstanceReading {
     pub number: u32,
     pub cpu_milli: Option<u64>,
-    /// `None` if its agent is too old to report them.
     pub stats: Option<InstanceStats>,
     pub epoch: u64,
 }

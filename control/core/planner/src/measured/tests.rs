@@ -48,7 +48,7 @@ fn link(measurements: &Measurements) -> Option<(Rate, PolicyName)> {
 fn entering(mut reports: Reports, cluster: &str, service: &str) -> Reports {
     reports.of(cluster).entering.push(EnteringUsage {
         service: of_shop(service),
-        policy: None,
+        policy: "closest".to_owned().try_into().unwrap(),
         rate: calls(30),
     });
     reports

@@ -52,7 +52,7 @@ async fn usage_that_a_follower_hears_scales_the_service_and_shows_on_that_follow
     let usage = Usage {
         entering: vec![EnteringUsage {
             service: web.clone(),
-            policy: None,
+            policy: "closest".to_owned().try_into().unwrap(),
             rate: Rate {
                 milli_calls_s: 250_000,
                 bytes_s: 0,

@@ -257,7 +257,7 @@ fn a_pod_starts_with_its_table_or_after_a_bounded_wait() {
     let mut lab = NodeWithAgent::start("starts");
     let pods = |admitted: &str| {
         ToNode::Pods(Pods {
-            admitted: Some([admitted.to_owned()].into()),
+            admitted: [admitted.to_owned()].into(),
             wants_table: true,
             ..Pods::default()
         })
