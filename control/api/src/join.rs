@@ -76,7 +76,7 @@ pub struct NodeStatus {
 /// The addresses at which a joining host reaches a cluster's agent.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct AgentListener {
-    /// False if the agent runs on Kubernetes, or is of a release that admits no further hosts.
+    /// False if the agent runs on Kubernetes.
     pub takes_hosts: bool,
     /// The addresses of its host, with its port for nodes; empty if it listens only on loopback or has no node of its own.
     #[schema(value_type = Vec<String>)]

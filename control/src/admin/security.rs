@@ -272,7 +272,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_revocation_prints_the_command_for_each_secret_and_reads_an_old_lead_s_answer() {
+    fn a_revocation_prints_the_command_for_each_secret() {
         let mut result: RevocationResult =
             serde_json::from_str(r#"{"changed":true,"index":7}"#).unwrap();
         assert_eq!(revoked_by_name("n", &result).lines().count(), 1);

@@ -73,7 +73,7 @@ impl InviteNode {
         let listener: AgentListener = invite.common.leads.ask(&ApiRequest::get(&about))?;
         ensure!(
             listener.takes_hosts,
-            "the agent of cluster {cluster} admits no further hosts: upgrade and restart it, or on Kubernetes add the node there"
+            "the agent of cluster {cluster} admits no further hosts: it runs on Kubernetes, so add the node there"
         );
         if agent.is_empty() {
             agent.extend(listener.addresses.into_iter().map(HostPort::from));

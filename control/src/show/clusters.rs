@@ -76,12 +76,6 @@ impl Rows for Cluster {
     }
 
     fn wide_notes(all: &[Self]) -> Vec<String> {
-        if !all.is_empty() && all.iter().all(|it| it.figures.is_empty()) {
-            return vec![
-                "the lead is too old to show uplinks, availability and figures: upgrade the leads"
-                    .to_owned(),
-            ];
-        }
         let figures = all
             .iter()
             .flat_map(|it| it.figures.iter().map(move |figure| (it, figure)));
@@ -226,8 +220,6 @@ mod tests {
         let carbon = &mut all[0].figures[2];
         (carbon.read_ms, carbon.age_ms) = (None, None);
         assert_eq!(origin(carbon), "declared; waiting for great_britain");
-        all[0].figures.clear();
-        assert!(Cluster::wide_notes(&all)[0].contains("too old"));
         assert_eq!([0, 1_000_000].map(availability), ["100%", "0%"]);
     }
 }

@@ -187,10 +187,7 @@ fn explain_and_history_give_reasons_in_real_units() {
         "the carbon intensity in edge rose from 20 to",
     ];
     let shown = mesh.shows("explain shop/one/web", 0, &sentences);
-    assert!(
-        !shown.contains("score") && !shown.contains("too old"),
-        "{shown}"
-    );
+    assert!(!shown.contains("score"), "{shown}");
     mesh.shows(
         "explain shop/one/web -o wide",
         0,

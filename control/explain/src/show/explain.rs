@@ -47,9 +47,6 @@ pub fn explained(answer: &Explained, detail: Detail) -> String {
         blocks.push(format!("{} has no instances", answer.service));
     }
     blocks.extend(answer.warnings.iter().map(|it| format!("warning: {it}")));
-    if answer.now_ms.is_none() {
-        blocks.push("warning: the lead is too old to say why an instance stays and what would move it: upgrade the leads".to_owned());
-    }
     if answer.stale {
         blocks.push(format!(
             "({}: newer changes may be missing)",
@@ -114,11 +111,10 @@ pub fn body(answer: &Explained, slot: &Explanation, detail: Detail) -> Vec<Strin
     } else if slot.now.is_empty() {
         lines.push("there is no cluster: weft get clusters".to_owned());
     }
-    // Scores are all that an older lead has.
-    match detail == Detail::Scores || answer.now_ms.is_none() {
-        true => lines.extend(scores::lines(slot, &answer.grounds)),
-        false => lines.extend(other_clusters(slot)),
-    }
+    lines.extend(match detail {
+        Detail::Scores => scores::lines(slot, &answer.grounds),
+        Detail::Sentences => other_clusters(slot),
+    });
     lines
 }
 

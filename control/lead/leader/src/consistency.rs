@@ -141,8 +141,6 @@ async fn compare(lead: &Lead, own: &Checkpoints, condemned: &Quarantine, is_last
 
 #[cfg(test)]
 mod tests {
-    use control_raft::{About, decode, encode};
-
     use super::*;
 
     fn hashes(reported: &[(u64, &str)]) -> BTreeMap<u64, String> {
@@ -196,25 +194,6 @@ mod tests {
         let both = hashes(&[(1, "x"), (2, "x"), (3, "y"), (4, "x"), (5, "x")]);
         assert_eq!(judge(3, &configs, &both), odd(&[1, 2, 4, 5]));
         assert_eq!(judge(1, &[], &one), Verdict::Split);
-    }
-
-    #[test]
-    fn an_older_lead_says_nothing_of_its_state() {
-        #[derive(serde::Serialize)]
-        struct Older {
-            id: u64,
-            version: &'static str,
-            level: u32,
-            applied: u64,
-        }
-        let older = Older {
-            id: 2,
-            version: "0",
-            level: 4,
-            applied: 7,
-        };
-        let about: About = decode(&encode(&older).unwrap()).unwrap();
-        assert_eq!(about.checkpoints, None);
     }
 
     #[test]

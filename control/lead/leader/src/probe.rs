@@ -65,10 +65,8 @@ async fn ask(lead: &Lead, member: Member) -> SocketAddr {
     let sent = Instant::now();
     let pulse = lead.network.post::<_, Pulse>(&member, PULSE, &(), LIMIT);
     let pulse = pulse.await.ok();
-    if let Some(time_ms) = pulse.and_then(|pulse| pulse.time_ms) {
-        lead.clocks.note(&member.name, time_ms);
-    }
-    if pulse.is_some() {
+    if let Some(pulse) = pulse {
+        lead.clocks.note(&member.name, pulse.time_ms);
         lead.clocks.checked();
     }
     lead.pace.note(member.address, sent.elapsed(), pulse);

@@ -84,10 +84,9 @@ pub(crate) struct Have {
     changed_ms: u64,
     /// `None` asks for no hours.
     coverage: Option<Coverage>,
-    /// The version of its events, and the time of its last step of calls. Older leads keep neither.
-    #[serde(default)]
-    recent: Option<(u64, u64)>,
-    /// The version of its baselines. Older leads keep none.
+    /// The version of its events, and the time of its last step of calls.
+    recent: (u64, u64),
+    /// The version of its baselines. Leads of 0.5.0 keep none.
     #[serde(default)]
     baselines: Option<u64>,
 }
@@ -116,7 +115,7 @@ impl Records {
         Have {
             changed_ms: self.learnt.changed_ms,
             coverage: (scope == Scope::All).then(|| self.ledger.coverage()),
-            recent: Some((self.events.version(), self.calls.last_ms())),
+            recent: (self.events.version(), self.calls.last_ms()),
             baselines: Some(self.baselines.version),
         }
     }
@@ -129,13 +128,8 @@ impl Records {
         Missing {
             learnt: (self.learnt.changed_ms > have.changed_ms).then(|| self.learnt.clone()),
             hours: hours.unwrap_or_default(),
-            events: have
-                .recent
-                .and_then(|(version, _)| self.events.after(version)),
-            calls: have
-                .recent
-                .map(|(_, last_ms)| self.calls.after(last_ms))
-                .unwrap_or_default(),
+            events: self.events.after(have.recent.0),
+            calls: self.calls.after(have.recent.1),
             baselines: have
                 .baselines
                 .is_some_and(|it| it < self.baselines.version)
@@ -253,7 +247,7 @@ pub(crate) mod tests {
             Waves::default()
         );
 
-        let older: Have = from_value(json!({ "changed_ms": 0, "coverage": null })).unwrap();
+        let older: Have = from_value(json!({ "changed_ms": 0, "recent": [0, 0] })).unwrap();
         assert!(leader.missing(&older).baselines.is_none());
     }
 

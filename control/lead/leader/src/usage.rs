@@ -5,15 +5,12 @@
 //!                                                                              +--> Live, on request
 //!                        files <-- records of each lead <--copy-- records <----'
 //! ```
-//!
-//! The messages have routes of their own. An older leader answers them with 404, and nothing is measured while it leads.
 
 mod files;
 mod monitor;
 
 use std::{collections::BTreeSet, mem, sync::Arc, time::Duration};
 
-use axum::http::StatusCode;
 use control_model::{
     name::{AppName, Name},
     paths::ClusterPairs,
@@ -26,7 +23,7 @@ use control_planner::{
     ledger::{Report, SeriesQuery, Span, Step},
     measured::CallSeries,
 };
-use control_raft::{Member, PostError, Storage};
+use control_raft::{Member, Storage};
 use futures::future::join_all;
 use netmanager_api::beat;
 use serde::{Serialize, de::DeserializeOwned};
@@ -132,7 +129,7 @@ impl Lead {
         lock(&self.usage.planning).clone()
     }
 
-    /// The leader's view of one application, or of all. It is empty if the leader is too old to measure.
+    /// The leader's view of one application, or of all.
     pub async fn live(&self, app: Option<AppName>) -> Result<Arc<Live>, AskError> {
         self.ask_monitor(LIVE, &app, || self.usage.live(app.as_ref()))
             .await
@@ -145,7 +142,7 @@ impl Lead {
     }
 
     /// Posts to the leader, or calls `own` if this lead leads.
-    async fn ask_monitor<Q: Serialize + Sync, T: DeserializeOwned + Default>(
+    async fn ask_monitor<Q: Serialize + Sync, T: DeserializeOwned>(
         &self,
         path: &'static str,
         query: &Q,
@@ -156,16 +153,11 @@ impl Lead {
         if id == self.id {
             return Ok(own());
         }
-        match self.network.post(&leader, path, query, TIMEOUT).await {
-            Ok(live) => Ok(live),
-            Err(PostError::Refused { status, .. }) if status == StatusCode::NOT_FOUND => {
-                Ok(T::default())
-            }
-            Err(error) => {
-                tracing::debug!(%error, "failed to fetch the loads from the leader");
-                Err(no_leader())
-            }
-        }
+        let answer = self.network.post(&leader, path, query, TIMEOUT).await;
+        answer.map_err(|error| {
+            tracing::debug!(%error, "failed to fetch the loads from the leader");
+            no_leader()
+        })
     }
 
     /// The ledger's sums between two Unix times: the leader's, or without one those of this lead's copy.

@@ -31,9 +31,8 @@ pub struct Pulse {
     /// The responder's longest round trip to a peer.
     #[serde(default)]
     pub rtt_us: Option<u64>,
-    /// The responder's wall clock, since the Unix epoch. Older leads omit it.
-    #[serde(default)]
-    pub time_ms: Option<u64>,
+    /// The responder's wall clock, since the Unix epoch.
+    pub time_ms: u64,
 }
 
 /// A lead's measured round trip and current timeouts.
@@ -108,7 +107,7 @@ impl Pace {
     /// Builds this lead's response to a probe.
     pub fn pulse(&self, id: u64, time_ms: u64) -> Pulse {
         Pulse {
-            time_ms: Some(time_ms),
+            time_ms,
             id,
             rtt_us: self.rtt_us(),
         }

@@ -128,7 +128,6 @@ impl<N: RaftNetwork<Types>> SnapshotSender<'_, N> {
                         if failures >= TRIES {
                             return Err(NetworkError::new(&it).into());
                         }
-                        // An older lead always expects offset 0.
                         offset = it.expect.offset.min(length);
                     }
                     RaftError::Fatal(source) => {
@@ -301,7 +300,7 @@ mod tests {
         let id = id("1-1-7", &sha256(b"data"));
         assert!(is_whole(&id, b"data"));
         assert!(!is_whole(&id, b"date"));
-        assert!(is_whole("1-1-7", b"date"), "an older lead's says nothing");
+        assert!(is_whole("1-1-7", b"date"), "it names no hash");
     }
 
     #[test]

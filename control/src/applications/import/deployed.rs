@@ -13,7 +13,7 @@ use weft_import::{Identity, Options, Uploads};
 
 use crate::client::{ApiRequest, Leads, Refused};
 
-/// `None` if the leads are too old for the route, the caller's role lacks it, or there is no such object.
+/// `None` if the caller's role lacks the route, or there is no such object.
 pub(crate) fn ask<T: DeserializeOwned>(leads: &Leads, path: &str) -> anyhow::Result<Option<T>> {
     match leads.ask(&ApiRequest::get(path)) {
         Err(error) if error.is::<Refused>() => Ok(None),

@@ -55,11 +55,7 @@ pub(super) fn check(mesh: &Inventory<'_>, found: &mut Findings) {
         match mesh.view.losses {
             Ok(_) if !explained.is_empty() => mesh.ok("no other service is degraded", found),
             Ok(_) => mesh.ok("no service is degraded", found),
-            // Leads that lack that route measure no failures either.
-            Err(_) => found.not_checked(
-                "this lead does not report failed calls",
-                "upgrade every lead",
-            ),
+            Err(_) => found.not_checked("the paths' losses could not be read", ""),
         }
     }
 }

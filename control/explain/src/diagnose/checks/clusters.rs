@@ -168,8 +168,11 @@ fn check_hosts(mesh: &Inventory<'_>, found: &mut Findings) {
     for cluster in mesh.clusters {
         if has_standby.get(&cluster.name) == Some(&false) {
             found.warning(
-                format!("the agent of cluster {} is a single point of failure: no worker can take over", cluster.name),
-                "upgrade and restart the agent and all workers; the agent needs one node, --state and --node-credentials, and no takeover: false",
+                format!(
+                    "the agent of cluster {} is a single point of failure: no worker can take over",
+                    cluster.name
+                ),
+                "the agent needs one node, --state and --node-credentials, and no takeover: false",
             );
             found.about(ObjectKind::Cluster, &cluster.name);
         }

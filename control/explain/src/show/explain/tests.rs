@@ -153,7 +153,7 @@ fn an_application_has_a_sum_and_its_equal_replicas_one_text() {
 }
 
 #[test]
-fn scores_are_shown_on_request_and_for_a_lead_that_has_nothing_else() {
+fn scores_are_shown_on_request() {
     let score =
         "edge: 0.021000 EUR/h, 0.300 gCO2e/h, round trip 1.4 ms; score 1920: 1000 900 10 10";
     let new = answer("shop/one/web", &[waiting("resting", None)]);
@@ -163,16 +163,8 @@ fn scores_are_shown_on_request_and_for_a_lead_that_has_nothing_else() {
         wide.contains(score) && wide.contains("Its best cluster is cloud"),
         "{wide}"
     );
-    assert!(!wide.contains("too old"), "{wide}");
-
-    let old = json!({ "service": "shop/one/web", "slots": [slot(Value::Null)], "index": 1, "stale": false });
-    let text = explained(&serde_json::from_value(old).unwrap(), Detail::Sentences);
     assert!(
-        text.contains(score) && text.contains("the lead is too old"),
-        "{text}"
-    );
-    assert!(
-        text.contains("fog: refused: cpu 500m > 200m free"),
-        "{text}"
+        wide.contains("fog: refused: cpu 500m > 200m free"),
+        "{wide}"
     );
 }

@@ -83,7 +83,7 @@ fn known(base: &KnowledgeBase, name: &ServiceName) -> Result<(), Refusal> {
     params(("namespace" = String, Path), ("application" = String, Path), ("service" = String, Path),
         ("instance" = u32, Path), LogsQuery),
     responses((status = 200, body = String, content_type = "text/plain"), (status = 404, body = Problem),
-        (status = 409, body = Problem), (status = 501, body = Problem)))]
+        (status = 409, body = Problem)))]
 pub(super) async fn logs(
     State(Users { lead, clusters, .. }): State<Users>,
     (asking, scope): (Authorisation, Scope),
@@ -122,7 +122,7 @@ pub(super) async fn logs(
     params(("namespace" = String, Path), ("application" = String, Path), ("service" = String, Path),
         ("instance" = u32, Path)),
     request_body(content = ExecQuery, content_type = "application/octet-stream"),
-    responses((status = 200, body = Vec<u8>, content_type = "application/octet-stream"), (status = 404, body = Problem), (status = 409, body = Problem), (status = 501, body = Problem)))]
+    responses((status = 200, body = Vec<u8>, content_type = "application/octet-stream"), (status = 404, body = Problem), (status = 409, body = Problem)))]
 pub(super) async fn exec(
     State(Users { lead, clusters, .. }): State<Users>,
     (asking, scope): (Authorisation, Scope),
@@ -231,7 +231,6 @@ fn opening(
             "weft get clusters shows when the cluster was lost",
         ));
     }
-    // An agent that is too old to know forwarders would run the command as root on its host.
     if binding.template.runtime.external.is_some() && matches!(operation, CallOperation::Exec(_)) {
         let problem = "is a forwarder, which takes no commands: run them in one of its callers";
         return Err(Refusal::field("instance", &slot.to_string(), problem));

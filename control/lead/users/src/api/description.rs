@@ -157,7 +157,6 @@ fn meaning(status: &str) -> Option<&'static str> {
         "429" => {
             "The caller has too many requests, watches or calls; Retry-After, if present, says when to retry."
         }
-        "501" => "An agent or a lead on the way is too old for it.",
         "503" => {
             "A majority of leads, a feature level, an agent or the token's issuer is unavailable."
         }

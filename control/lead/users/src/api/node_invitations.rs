@@ -42,7 +42,6 @@ fn listener(cluster: &Cluster) -> AgentListener {
     let nodes = nodes.filter(|it| it.absent_since_ms.is_none());
     let reports: Vec<_> = nodes.map(|it| &it.report).collect();
     AgentListener {
-        // Older agents have at least one node.
         takes_hosts: reports.is_empty() || reports.iter().any(|it| it.host.managed_by.is_some()),
         addresses: cluster.agent_addresses(),
     }

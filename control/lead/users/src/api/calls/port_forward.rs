@@ -40,7 +40,7 @@ const AUDIT_INTERVAL_MS: u64 = 600_000;
         ("port" = String, Path), ApplyQuery),
     request_body(content = Vec<u8>, content_type = "application/octet-stream"),
     responses((status = 200, body = Vec<u8>, content_type = "application/octet-stream"), (status = 404, body = Problem),
-        (status = 409, body = Problem), (status = 501, body = Problem)))]
+        (status = 409, body = Problem)))]
 pub(in crate::api) async fn port_forward(
     State(Users { lead, clusters, .. }): State<Users>,
     asking: Authorisation,
