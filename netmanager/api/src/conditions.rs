@@ -11,7 +11,7 @@
 //! logged, stored, versioned or acknowledged. Each value is quantised with hysteresis at its source, so noise causes no
 //! messages. A message is a full snapshot for its receiver, is repeated every [`REPEAT`] and expires after [`STALE`].
 //! Between an agent and a lead, whose link may be metered, the cluster's lease stands in for the repeats. A
-//! load that is no longer reported thus disappears everywhere within [`FORGOTTEN`].
+//! load that is no longer reported thus disappears everywhere after one expiry each at the leader, the agent and the node.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -25,9 +25,6 @@ use serde::{Deserialize, Serialize};
 pub const REPEAT: Duration = Duration::from_secs(5);
 /// Conditions expire unless they are repeated within this time.
 pub const STALE: Duration = Duration::from_secs(15);
-/// Upper bound until all nodes drop a load that is no longer reported: one expiry each at the leader, the agent and the
-/// node.
-pub const FORGOTTEN: Duration = Duration::from_secs(3 * STALE.as_secs());
 
 /// Limit of a node's candidates: a trial sends a copy of each datagram to every one.
 pub const MAX_CANDIDATES: usize = 12;
