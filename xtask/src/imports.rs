@@ -18,7 +18,7 @@ use crate::build;
 
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 const MOST_DROPPED: usize = 15;
-/// A lead accepts it once the mesh has reached the feature level of converted files.
+/// A lead accepts it once it has begun the mesh.
 const PROBE: &str = "services: { a: { image: a, expose: [1] } }";
 
 #[derive(Debug, Args)]

@@ -173,13 +173,6 @@ pub(super) fn scripted_cluster(
     (cluster, facts): (&'static str, Value),
     mut report: impl FnMut(&Assignments) -> Value + Send + 'static,
 ) -> Runtime {
-    // The leads drop the fields of a report that their level does not have yet, and this agent does not repeat it.
-    eventually(|| {
-        let level = &leads.answer(&["status"])["level"];
-        (*level == control_model::feature::LEVEL)
-            .then_some(())
-            .ok_or(level.to_string())
-    });
     cert(leads.dir.path(), "agent", cluster);
     let credentials =
         Credentials::load(&leads.dir.path().join(format!("agent-{cluster}"))).unwrap();

@@ -25,7 +25,6 @@ fn a_lead_is_founded_added_asked_and_joined_by_its_name() {
     let listed = leads.answer(&["lead", "list"]);
     assert_eq!(listed["items"][1]["advertised"], b);
 
-    // The feature level may not allow invitations yet.
     let string = text(&leads.succeed(&["cluster", "join-string", "edge"]).stdout);
     fs::write(dir.join("edge.join"), &string).unwrap();
     let want = format!("@{a},{}/", leads.addresses[0]);

@@ -286,7 +286,7 @@ mod tests {
     }
 
     #[test]
-    fn terminating_pods_are_few_at_their_own_nodes_and_not_logged_before_their_level() {
+    fn terminating_pods_are_few_and_at_their_own_nodes() {
         let mut base = base();
         report(&mut base, &["n1", "n2"], 100);
         let number = base.clusters()[&edge()].nodes["n1"].number;
@@ -298,22 +298,15 @@ mod tests {
                 addr4: None,
             },
         };
-        for (level, pods, kept) in [
-            (12, vec![on("n1"), on("n2")], 1),
-            (12, vec![on("n1"); 100], TerminatingPod::MAX_PER_INSTANCE),
-            (11, vec![on("n1")], 0),
-            (15, vec![on("n1")], 1),
+        for (pods, kept) in [
+            (vec![on("n1"), on("n2")], 1),
+            (vec![on("n1"); 100], TerminatingPod::MAX_PER_INSTANCE),
         ] {
-            *base.raw().level = level;
             let mut claimed = Report::default();
             claimed.instances.push(instance("fd00:1:2:0:0:77:0:2", 5));
             claimed.instances[0].terminating = pods;
             confine(&base, &edge(), &mut claimed);
-            let logged = TerminatingPod {
-                is_serving: level >= 15,
-                ..on("n1")
-            };
-            assert_eq!(claimed.instances[0].terminating, vec![logged; kept]);
+            assert_eq!(claimed.instances[0].terminating, vec![on("n1"); kept]);
         }
     }
 

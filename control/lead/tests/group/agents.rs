@@ -616,10 +616,8 @@ async fn an_agent_speaks_only_for_its_own_cluster() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_agent_that_changes_leads_is_told_only_what_is_new() {
     undisturbed(async || {
-        let mesh = TestMesh::start(&["a", "b", "c"]).await;
+        let mesh = TestMesh::elected(&["a", "b", "c"]).await;
         let leader = mesh.leader().await;
-        // A rise of the feature level would be news to the agent.
-        crate::once::leveled(&mesh, &leader, control_model::feature::LEVEL).await;
         let [one, other] = mesh.others(&leader);
         let (mut agent, welcome) = TestAgent::open(&mesh, &one, "edge", None).await;
         assert!(!welcome.goes_on && !welcome.orders_stand);

@@ -6,7 +6,6 @@ use control_api::{
 };
 use control_model::{
     assignment::{Assignment, Want},
-    feature::LEVEL,
     name::InstanceId,
 };
 use http::StatusCode;
@@ -36,11 +35,9 @@ async fn vips(mesh: &TestMesh, lead: &str, service: &str) -> Vec<Vip> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_backup_brings_a_deleted_application_back_with_its_addresses() {
-    let mesh = TestMesh::start(&["a", "b", "c"]).await;
+    let mesh = TestMesh::elected(&["a", "b", "c"]).await;
     let leader = mesh.leader().await;
     let [asked, _] = mesh.others(&leader);
-    let level = async || status(&mesh, &asked).await.level >= 1;
-    wait_until("the feature level", LIMIT, level).await;
     assert_eq!(apply(&mesh, &asked, "one").await.0, StatusCode::OK);
     assert_eq!(apply(&mesh, &asked, "two").await.0, StatusCode::OK);
     let before = vips(&mesh, &asked, "shop/one/web").await;
@@ -81,8 +78,6 @@ async fn a_backup_brings_a_deleted_application_back_with_its_addresses() {
 async fn an_instance_that_no_goal_asks_for_is_listed_until_its_application_is_deleted() {
     undisturbed(async || {
         let mesh = TestMesh::elected(&["a"]).await;
-        let level = async || status(&mesh, "a").await.level >= LEVEL;
-        wait_until("the feature level", LIMIT, level).await;
         let (mut agent, _) = TestAgent::open(&mesh, "a", "edge", None).await;
         agent.stay_alive();
         agent.say(report(Vec::new())).await?;
@@ -157,7 +152,7 @@ async fn one_survivor_of_three_becomes_a_group_and_grows_again() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn empty_leads_send_nothing_to_a_cluster_that_has_seen_more_until_a_user_goes_on() {
     undisturbed(async || {
-        let mesh = TestMesh::at_level(&["a"], LEVEL).await;
+        let mesh = TestMesh::elected(&["a"]).await;
         let (mut agent, _) = TestAgent::open(&mesh, "a", "edge", None).await;
         agent.stay_alive();
         let ahead = |instances| {
@@ -210,7 +205,7 @@ async fn empty_leads_send_nothing_to_a_cluster_that_has_seen_more_until_a_user_g
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_restore_brings_back_the_deleted_value_of_one_site() {
-    let mesh = TestMesh::at_level(&["a"], LEVEL).await;
+    let mesh = TestMesh::elected(&["a"]).await;
     let _agent = TestAgent::open(&mesh, "a", "edge", None).await;
     let (shared, own) = ("/v1/secrets/shop/key", "/v1/secrets/shop/key/clusters/edge");
     for path in [shared, own] {

@@ -13,7 +13,6 @@ use crate::{
     agents::{TestAgent, is_ready, report, running},
     apply,
     mesh::{LIMIT, TestMesh},
-    once::leveled,
 };
 
 const LOGS: &str = "/v1/logs/shop/one/web/0";
@@ -123,8 +122,6 @@ async fn a_command_runs_inside_for_who_may_deploy_and_it_is_noted() {
         };
         let mut body = serde_json::to_string(&query).unwrap();
         body.push('\n');
-        // From level 2 on the group notes who asks for what.
-        leveled(&mesh, "a", 2).await;
         let (status, text) = mesh.ask_with("viewer", "a", ("POST", EXEC), &body).await;
         assert_eq!(status, StatusCode::FORBIDDEN, "{text}");
 

@@ -4,7 +4,6 @@ use std::fs;
 
 use control_api::http::Explained;
 use control_model::{
-    feature::LEVEL,
     placement::{Grounds, Verdict},
     report::{InstanceReport, Phase},
 };
@@ -14,7 +13,6 @@ use weft_testkit::wait::{ensure, try_for, try_until, undisturbed};
 use crate::{
     agents::{is_ready, running},
     apply,
-    backup::status,
     clusters::{join, say, until},
     mesh::{LIMIT, TestMesh},
 };
@@ -41,8 +39,6 @@ async fn a_cluster_refuses_another_is_chosen_and_every_lead_says_why_and_by_what
     undisturbed(async || {
         let mut mesh = TestMesh::start(&["a", "b", "c"]).await;
         let leader = mesh.leader().await;
-        let holds = async || status(&mesh, "a").await.level >= LEVEL;
-        try_until("the feature level", LIMIT, holds).await?;
         let mut edge = join(&mesh, "edge").await?;
         let mut fog = join(&mesh, "fog").await?;
         until(&mesh, "ready", |list| list.iter().all(|it| it.ready == 1)).await?;

@@ -6,11 +6,10 @@ use control_api::{
 };
 use control_model::{
     assignment::Want,
-    feature::LEVEL,
     report::{InstanceReport, Phase},
 };
 use http::StatusCode;
-use weft_testkit::wait::{ensure, try_for, try_until, undisturbed};
+use weft_testkit::wait::{ensure, try_for, undisturbed};
 
 use crate::{
     agents::{TestAgent, report, report_of, running},
@@ -74,8 +73,6 @@ pub(crate) async fn until(
 /// The agents of edge and fog, which are ready, and an application that is to run.
 async fn two_clusters(mesh: &TestMesh) -> Result<(TestAgent, TestAgent), String> {
     mesh.leader().await;
-    let holds = async || status(mesh, "a").await.level >= LEVEL;
-    try_until("the feature level", LIMIT, holds).await?;
     let agents = (join(mesh, "edge").await?, join(mesh, "fog").await?);
     until(mesh, "ready", |list| list.iter().all(|it| it.ready == 1)).await?;
     assert_eq!(apply(mesh, "a", "one").await.0, StatusCode::OK);
@@ -165,7 +162,7 @@ async fn who_would_forget_one_of_many_lost_clusters_is_told_how_to_give_it_up() 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_fleets_lost_site_is_forgotten_by_following_the_advice() {
     undisturbed(async || {
-        let mesh = TestMesh::at_level(&["a"], LEVEL).await;
+        let mesh = TestMesh::elected(&["a"]).await;
         let mut edge = join(&mesh, "edge").await?;
         let facts = r#"{"set":{"labels":{"kind":"shop"}}}"#;
         mesh.ask_ok("a", "POST", "/v1/clusters/edge/facts", facts)

@@ -18,7 +18,6 @@ use crate::{
     issuer::{CLIENT_SECRET, TestIssuer, parameters},
     mesh::{LIMIT, TestMesh, request_by},
     oidc::{self, claims},
-    security,
 };
 
 const HOST: &str = "console.example";
@@ -124,7 +123,7 @@ impl<'a> Browser<'a> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_token_s_cookie_works_at_every_lead_from_the_page_alone_until_it_is_revoked() {
-    let mut mesh = security::start(&["a", "b"]).await;
+    let mut mesh = TestMesh::elected(&["a", "b"]).await;
     let mut browser = Browser::open(&mut mesh).await;
     let token =
         json!({ "name": "ci", "hash": fingerprint(b"secret"), "access": "viewer", "days": 1 });
@@ -201,7 +200,7 @@ async fn a_token_s_cookie_works_at_every_lead_from_the_page_alone_until_it_is_re
 
 /// Starts two leads and their issuer.
 async fn with_issuer(signer: &Signer) -> (TestMesh, TestIssuer) {
-    let mut mesh = security::start(&["a", "b"]).await;
+    let mut mesh = TestMesh::elected(&["a", "b"]).await;
     let issuer = TestIssuer::start(&mesh, signer).await;
     let [secret, file] = ["secret", "oidc.yaml"].map(|it| mesh.path().join(it));
     fs::write(&secret, format!("{CLIENT_SECRET}\n")).unwrap();

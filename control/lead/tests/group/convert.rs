@@ -1,7 +1,6 @@
 //! `POST /v1/convert`.
 
 use control_api::http::{Converted, NoteSeverity, SourceFormat};
-use control_model::feature::LEVEL;
 use http::StatusCode;
 use serde_json::json;
 
@@ -39,7 +38,7 @@ async fn convert(mesh: &TestMesh, files: &[(&str, &str)]) -> Converted {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_compose_project_is_converted_from_the_request_alone() {
-    let mesh = TestMesh::at_level(&["a"], LEVEL).await;
+    let mesh = TestMesh::elected(&["a"]).await;
     let converted = convert(&mesh, &PROJECT).await;
     assert_eq!(converted.format, SourceFormat::Compose);
     assert_eq!(converted.applications, ["default/blog"], "{converted:?}");
@@ -73,7 +72,7 @@ async fn a_compose_project_is_converted_from_the_request_alone() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn goal_files_pass_through_and_mistakes_are_notes_at_their_lines() {
-    let mesh = TestMesh::at_level(&["a"], LEVEL).await;
+    let mesh = TestMesh::elected(&["a"]).await;
     let (one, two) = (goal("one"), format!("---{}", goal("two")));
     assert_eq!(
         convert(&mesh, &[("a", &one)]).await.goal.as_ref(),

@@ -6,7 +6,6 @@ use boon::{Compiler, Schemas};
 use bytes::Bytes;
 use control_api::{call::Frame, stream::FromAgent};
 use control_model::{
-    feature::LEVEL,
     report::NodeReport,
     volume::{VolumeId, VolumeReport},
 };
@@ -20,7 +19,6 @@ use crate::{
     calls::{answer, serving},
     goal,
     mesh::{LIMIT, TestMesh, send},
-    once::leveled,
 };
 
 const URL: &str = "urn:weft:openapi";
@@ -469,7 +467,6 @@ async fn administer(api: &Checker<'_>) {
 async fn every_route_answers_as_described() {
     undisturbed(async || {
         let mut mesh = TestMesh::elected(&["a", "b", "c"]).await;
-        leveled(&mesh, "a", LEVEL).await;
         let address = mesh.join_lead("d").await;
         let api = Checker::of(&mesh).await;
         let mut agent = serving(&mesh, "a", "edge").await?;
@@ -511,7 +508,7 @@ fn fill(path: &str, value: &str) -> String {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_route_refuses_as_described() {
-    let mesh = TestMesh::at_level(&["a"], LEVEL).await;
+    let mesh = TestMesh::elected(&["a"]).await;
     let api = Checker::of(&mesh).await;
     let bad_query = "?consistent=x&dry_run=x&abandon=x&abandon_data=x&tail=x&from=x";
     let bad_key = [("idempotency-key", "k".repeat(65))];

@@ -9,8 +9,7 @@ use weft_testkit::wait::{Stopwatch, ensure, try_until, undisturbed};
 use crate::{
     agents::{TestAgent, report},
     goal,
-    mesh::LIMIT,
-    security,
+    mesh::{LIMIT, TestMesh},
 };
 
 /// Two leases of a cluster.
@@ -19,7 +18,7 @@ const LEASES: Duration = Duration::from_secs(4);
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_agent_stays_connected_while_its_reports_find_no_room() {
     undisturbed(async || {
-        let mut mesh = security::start(&["a"]).await;
+        let mut mesh = TestMesh::elected(&["a"]).await;
         let (agent, welcome) = TestAgent::open(&mesh, "a", "edge", None).await;
         drop(agent);
         mesh.stop("a").await;

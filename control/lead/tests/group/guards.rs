@@ -5,7 +5,6 @@ use control_api::{
     http::{Cluster, List},
     stream::FromAgent,
 };
-use control_model::feature::LEVEL;
 use http::StatusCode;
 use serde_json::{Value, from_value, json};
 use tokio::time::timeout;
@@ -82,7 +81,7 @@ async fn until(lines: &mut Lines, event: &str) -> String {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_reading_route_shows_a_restricted_deployer_another_namespace() {
     undisturbed(async || {
-        let mesh = TestMesh::at_level(&["a"], LEVEL).await;
+        let mesh = TestMesh::elected(&["a"]).await;
         let _agent = two_tenants(&mesh).await?;
         let facts = json!({ "set": { "namespaces": ["shop", OTHER] } }).to_string();
         mesh.ask_ok("a", "POST", "/v1/clusters/edge/facts", &facts)
@@ -157,7 +156,7 @@ async fn no_reading_route_shows_a_restricted_deployer_another_namespace() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cluster_neither_gets_secrets_nor_deploys_outside_its_stated_namespaces() {
     undisturbed(async || {
-        let mesh = TestMesh::at_level(&["a"], LEVEL).await;
+        let mesh = TestMesh::elected(&["a"]).await;
         let mut agent = two_tenants(&mesh).await?;
         let facts = json!({ "set": { "namespaces": [OTHER], "region": "FR" } }).to_string();
         let result = mesh
@@ -202,7 +201,7 @@ async fn a_cluster_neither_gets_secrets_nor_deploys_outside_its_stated_namespace
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_deployer_leaves_its_namespace_only_by_a_grant() {
-    let mesh = TestMesh::at_level(&["a"], LEVEL).await;
+    let mesh = TestMesh::elected(&["a"]).await;
     let on_host = GOAL.replace("NAME", "one").replace(
         "command: [/bin/true]",
         "command: [/bin/true]\n      secrets: [{ name: key, env: KEY }]",

@@ -7,7 +7,6 @@ use control_api::{
 };
 use control_model::{
     assignment::Want,
-    feature::LEVEL,
     host::{HostFacts, ManagedBy, NodeOrder},
     image::{ImageStatus, ResolvedImage},
     report::{InstanceReport, Phase},
@@ -18,7 +17,6 @@ use weft_testkit::wait::{undisturbed, wait_until};
 
 use crate::{
     agents::{TestAgent, report_of, running},
-    backup::status,
     clusters::join,
     goal,
     mesh::{LIMIT, TestMesh},
@@ -41,15 +39,6 @@ pub(crate) fn workers(nodes: &[&str], instances: Vec<InstanceReport>) -> FromAge
         }
     }
     message
-}
-
-async fn start() -> TestMesh {
-    let mesh = TestMesh::elected(&["a"]).await;
-    wait_until("the level", LIMIT, async || {
-        status(&mesh, "a").await.level == LEVEL
-    })
-    .await;
-    mesh
 }
 
 async fn get<T: DeserializeOwned>(mesh: &TestMesh, path: &str) -> T {
@@ -77,7 +66,7 @@ fn pinned(agent: &TestAgent) -> Option<&ResolvedImage> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_reported_digest_comes_back_pinned_and_users_see_it_with_the_pull() {
     undisturbed(async || {
-        let mesh = start().await;
+        let mesh = TestMesh::elected(&["a"]).await;
         let mut agent = join(&mesh, "edge").await?;
         agent.say(workers(&["n1"], Vec::new())).await?;
         let warnings = deploy(&mesh, "image: web:1\n      command: [web]").await;
@@ -145,7 +134,7 @@ async fn a_reported_digest_comes_back_pinned_and_users_see_it_with_the_pull() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_admin_drains_and_removes_a_node() {
     undisturbed(async || {
-        let mesh = start().await;
+        let mesh = TestMesh::elected(&["a"]).await;
         let mut agent = join(&mesh, "edge").await?;
         deploy(&mesh, "command: [web]").await;
         agent.hear("a run", |it| it.to_run().len() == 1).await?;
@@ -238,7 +227,7 @@ async fn an_admin_drains_and_removes_a_node() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_revocation_names_the_secrets_to_change_and_never_their_values() {
     undisturbed(async || {
-        let mesh = start().await;
+        let mesh = TestMesh::elected(&["a"]).await;
         let mut agent = join(&mesh, "edge").await?;
         agent.say(workers(&["n1", "n2"], Vec::new())).await?;
         for name in ["db", "login", "unused"] {

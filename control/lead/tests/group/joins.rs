@@ -11,7 +11,6 @@ use control_api::{
         RenewDoorClient, RenewRequest, StatusRequest,
     },
 };
-use control_model::feature::LEVEL;
 use http::StatusCode;
 use rcgen::{
     BasicConstraints, CertificateParams, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, SanType,
@@ -37,9 +36,9 @@ use crate::{
     security::revoke,
 };
 
-/// Leads that know joins, of which `signing` sign.
+/// Leads of which `signing` sign.
 async fn start(leads: &[&str], signing: &[&str]) -> TestMesh {
-    let mesh = TestMesh::at_level(leads, LEVEL).await;
+    let mesh = TestMesh::elected(leads).await;
     for lead in signing {
         let out = mesh.path().join(format!("lead-{lead}"));
         authority::delegate(&mesh.path().join("ca"), lead, &out).unwrap();

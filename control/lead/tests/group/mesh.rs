@@ -31,7 +31,7 @@ use weft_testkit::{
     wait::{Stopwatch, wait_until},
 };
 
-use crate::{once::leveled, relay::Relay};
+use crate::{backup::status, relay::Relay};
 
 pub(crate) const LIMIT: Duration = Duration::from_secs(60);
 
@@ -78,18 +78,13 @@ impl TestMesh {
         Self::start_some(names, names).await
     }
 
-    /// Starts the leads and waits for a leader.
+    /// Starts the leads, and waits until they have a leader and each knows the mesh.
     pub(crate) async fn elected(names: &[&str]) -> Self {
         let mesh = Self::start(names).await;
         mesh.leader().await;
-        mesh
-    }
-
-    /// Also waits until every lead has reached a feature level.
-    pub(crate) async fn at_level(names: &[&str], level: u32) -> Self {
-        let mesh = Self::elected(names).await;
         for lead in names {
-            leveled(&mesh, lead, level).await;
+            let knows_it = async || status(&mesh, lead).await.mesh.is_some();
+            wait_until("the mesh", LIMIT, knows_it).await;
         }
         mesh
     }

@@ -13,7 +13,6 @@ use crate::{
     goal,
     issuer::TestIssuer,
     mesh::{LIMIT, TestMesh},
-    security,
 };
 
 const READ: (&str, &str) = ("GET", "/v1/applications");
@@ -44,7 +43,7 @@ pub(crate) async fn ask(mesh: &TestMesh, token: &str, ask: (&str, &str)) -> (Sta
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_identity_token_opens_the_api_as_far_as_the_rules_say() {
-    let mut mesh = security::start(&["a"]).await;
+    let mut mesh = TestMesh::elected(&["a"]).await;
     mesh.stop("a").await;
     // The foreign key has the name of the second, as an impostor would choose it.
     let [first, second, foreign] = ["one", "two", "two"].map(Signer::new);

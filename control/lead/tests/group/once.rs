@@ -1,29 +1,12 @@
 //! Changes with idempotency keys.
 
-use control_api::http::{Application, ApplyResponse, ApplyResult, Problem, Status};
+use control_api::http::{Application, ApplyResponse, ApplyResult, Problem};
 use http::StatusCode;
-use weft_testkit::wait::wait_until;
 
-use crate::{
-    goal,
-    mesh::{LIMIT, TestMesh},
-    names,
-};
+use crate::{goal, mesh::TestMesh, names};
 
 const APPLY: (&str, &str) = ("POST", "/v1/applications");
 const DELETE: (&str, &str) = ("DELETE", "/v1/applications/shop/one");
-
-async fn level(mesh: &TestMesh, lead: &str) -> u32 {
-    mesh.get::<Status>(lead, "/v1/status").await.1.level
-}
-
-/// Waits until the group is at a feature level.
-pub(crate) async fn leveled(mesh: &TestMesh, lead: &str, wanted: u32) {
-    wait_until("the feature level", LIMIT, async || {
-        level(mesh, lead).await >= wanted
-    })
-    .await;
-}
 
 async fn generation(mesh: &TestMesh, lead: &str) -> u64 {
     mesh.list::<Application>(lead, "/v1/applications").await[0].generation
@@ -31,10 +14,9 @@ async fn generation(mesh: &TestMesh, lead: &str) -> u64 {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_same_key_answers_the_same_on_every_lead_and_after_a_restart() {
-    let mut mesh = TestMesh::start(&["a", "b", "c"]).await;
+    let mut mesh = TestMesh::elected(&["a", "b", "c"]).await;
     let leader = mesh.leader().await;
     let [x, y] = mesh.others(&leader);
-    leveled(&mesh, &x, 1).await;
     let apply = async |mesh: &TestMesh, lead: &str, body: &str| {
         let (status, text) = mesh.ask_once(lead, APPLY, body, "first").await;
         (status, text)

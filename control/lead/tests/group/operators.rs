@@ -6,7 +6,7 @@ use control_api::{
     http::{Account, Binding, Report},
     stream::FromAgent,
 };
-use control_model::{feature::LEVEL, goal::Cpu};
+use control_model::goal::Cpu;
 use serde_json::{Value, json};
 use weft_identity::fingerprint;
 use weft_testkit::wait::{try_until, undisturbed};
@@ -94,7 +94,7 @@ async fn costs(mesh: &TestMesh, who: &str, query: &str) -> Report {
 
 /// Both clusters, each with stated facts, and with two services of the tenant that may run only there. One has a volume.
 async fn shared_mesh() -> Result<(TestMesh, Vec<TestAgent>), String> {
-    let (mesh, mut agents) = (TestMesh::at_level(&["a"], LEVEL).await, Vec::new());
+    let (mesh, mut agents) = (TestMesh::elected(&["a"]).await, Vec::new());
     for (cluster, _) in PAIRS {
         let mut agent = join(&mesh, cluster).await?;
         let stated = r#"{"set":{"region":"stated-region"}}"#;
@@ -313,7 +313,7 @@ async fn the_reports_by_cluster_and_by_namespace_have_the_same_sum() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_token_makes_an_operator_too() {
-    let mesh = TestMesh::at_level(&["a"], LEVEL).await;
+    let mesh = TestMesh::elected(&["a"]).await;
     let token = json!({ "name": "ops", "hash": fingerprint(b"secret"), "access": "operator/edge", "days": 1 });
     ok(&mesh, "user", "POST /v1/tokens", &token.to_string()).await;
     let (_, text) = oidc::ask(&mesh, "ops.secret", ("GET", "/v1/whoami")).await;
@@ -333,7 +333,7 @@ async fn a_token_makes_an_operator_too() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_total_of_an_agent_s_hello_outlasts_new_facts_and_a_failover() {
     undisturbed(async || {
-        let mut mesh = TestMesh::at_level(&["a"], LEVEL).await;
+        let mut mesh = TestMesh::elected(&["a"]).await;
         mesh.totals.entry("edge".to_owned()).or_default().cpu = Some(Cpu::milli(250));
         let (mut edge, mut fog) = (join(&mesh, "edge").await?, join(&mesh, "fog").await?);
         let mut newer = facts();

@@ -1,7 +1,6 @@
 //! The views that the console polls: overview, pages of lists, an application's status, diagnosis.
 
 use control_api::stream::FromAgent;
-use control_model::feature::LEVEL;
 use http::StatusCode;
 use serde_json::{Value, json};
 use tokio::time::sleep;
@@ -35,7 +34,7 @@ fn column(list: &Value, field: &str) -> String {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn totals_and_pages_follow_every_change() {
     undisturbed(async || {
-        let mesh = TestMesh::at_level(&["a"], LEVEL).await;
+        let mesh = TestMesh::elected(&["a"]).await;
         let totals = async |who| {
             let overview = get_as(&mesh, who, "overview").await;
             ["applications", "services", "instances", "ready"]
@@ -100,7 +99,7 @@ async fn totals_and_pages_follow_every_change() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_application_is_shown_explained_and_planned_in_parts() {
     undisturbed(async || {
-        let mesh = TestMesh::at_level(&["a"], LEVEL).await;
+        let mesh = TestMesh::elected(&["a"]).await;
         let _edge = serving(&mesh, "a", "edge").await?;
         apply(
             &mesh,
@@ -163,7 +162,7 @@ async fn an_application_is_shown_explained_and_planned_in_parts() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_follower_shows_refused_calls_traffic_between_clusters_and_cost_over_time() {
     undisturbed(async || {
-        let mesh = TestMesh::at_level(&["a", "b", "c"], LEVEL).await;
+        let mesh = TestMesh::elected(&["a", "b", "c"]).await;
         let edge = serving(&mesh, "a", "edge").await?;
         let _fog = join(&mesh, "fog").await?;
         until(&mesh, "ready", |list| list.iter().all(|it| it.ready == 1)).await?;
@@ -204,7 +203,7 @@ async fn a_follower_shows_refused_calls_traffic_between_clusters_and_cost_over_t
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_lead_without_a_quorum_diagnoses_that_and_still_knows_its_callers() {
-    let mut mesh = TestMesh::at_level(&["a", "b", "c"], LEVEL).await;
+    let mut mesh = TestMesh::elected(&["a", "b", "c"]).await;
     let healthy = get(&mesh, "diagnosis").await.to_string();
     assert!(healthy.contains("the mesh has no cluster"), "{healthy}");
     assert!(

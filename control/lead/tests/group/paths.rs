@@ -5,10 +5,7 @@ use control_api::{
     rollout::{Rollout, SlotState},
     stream::FromAgent,
 };
-use control_model::{
-    feature::LEVEL,
-    report::{InstanceReport, PathCause, PathState, PeerPath},
-};
+use control_model::report::{InstanceReport, PathCause, PathState, PeerPath};
 use weft_testkit::wait::{undisturbed, wait_until};
 
 use crate::{
@@ -69,7 +66,7 @@ async fn rollout(mesh: &TestMesh, words: &str) -> Rollout {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_rollout_waits_for_the_path_of_its_link_and_every_view_names_a_break() {
     undisturbed(async || {
-        let mesh = TestMesh::at_level(&["a"], LEVEL).await;
+        let mesh = TestMesh::elected(&["a"]).await;
         let mut edge = join(&mesh, "edge").await?;
         until(&mesh, "ready", |list| list.iter().all(|it| it.ready == 1)).await?;
         mesh.ask_ok("a", "POST", "/v1/applications", &(goal("one") + CALLER)).await;

@@ -9,10 +9,7 @@ use control_api::{
     },
     stream::FromAgent,
 };
-use control_model::{
-    feature::LEVEL,
-    usage::{LinkUsage, Rate, Usage},
-};
+use control_model::usage::{LinkUsage, Rate, Usage};
 use http::StatusCode;
 use serde_json::{Value, json};
 use tokio::time::sleep;
@@ -49,7 +46,7 @@ async fn plan(mesh: &TestMesh, who: &str, request: Value) -> Plan {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_plan_changes_nothing_and_the_apply_does_what_it_said() {
     undisturbed(async || {
-        let mesh = TestMesh::at_level(&["a"], LEVEL).await;
+        let mesh = TestMesh::elected(&["a"]).await;
         let _edge = serving(&mesh, "a", "edge").await?;
         let goals = goal("one").replace("100m", "200m") + "---" + &goal("two");
         let planned = plan(&mesh, "deployer", json!({ "goals": goals })).await;
@@ -92,7 +89,7 @@ async fn a_plan_changes_nothing_and_the_apply_does_what_it_said() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_bad_plan_period_or_page_is_refused_by_field_and_value() {
-    let mesh = TestMesh::at_level(&["a"], LEVEL).await;
+    let mesh = TestMesh::elected(&["a"]).await;
     for (method, path, body, field, value) in [
         (
             "POST",
@@ -163,7 +160,7 @@ async fn a_bad_plan_period_or_page_is_refused_by_field_and_value() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_deployer_sees_nothing_of_other_namespaces() {
     undisturbed(async || {
-        let mesh = TestMesh::at_level(&["a"], LEVEL).await;
+        let mesh = TestMesh::elected(&["a"]).await;
         let _edge = join(&mesh, "edge").await?;
         until(&mesh, "ready", |list| list.iter().all(|it| it.ready == 1)).await?;
         let own = goal("one") + CALLER;
@@ -213,7 +210,7 @@ async fn a_deployer_sees_nothing_of_other_namespaces() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_follower_shows_the_leader_s_measurements_and_says_when_they_are_missing() {
     undisturbed(async || {
-        let mut mesh = TestMesh::at_level(&["a", "b", "c"], LEVEL).await;
+        let mut mesh = TestMesh::elected(&["a", "b", "c"]).await;
         let mut edge = join(&mesh, "edge").await?;
         apply(&mesh, &(goal("one") + CALLER)).await;
         edge.hear("two runs", |it| it.to_run().len() == 2).await?;
@@ -277,7 +274,7 @@ async fn a_follower_shows_the_leader_s_measurements_and_says_when_they_are_missi
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_failover_is_among_the_moves() {
     undisturbed(async || {
-        let mesh = TestMesh::at_level(&["a"], LEVEL).await;
+        let mesh = TestMesh::elected(&["a"]).await;
         let edge = serving(&mesh, "a", "edge").await?;
         let _fog = join(&mesh, "fog").await?;
         until(&mesh, "two clusters", |list| {

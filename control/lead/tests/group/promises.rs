@@ -7,7 +7,6 @@ use control_api::{
     join::{self, JoinDoorClient, JoinRequest, UnsealRequest},
     stream::FromAgent,
 };
-use control_model::feature::LEVEL;
 use control_state::backup;
 use http::StatusCode;
 use netmanager_api::relay;
@@ -71,7 +70,7 @@ async fn served(
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_token_lasts_at_most_a_year_and_has_a_rate_limit_of_its_own() {
-    let mut mesh = TestMesh::at_level(&["a"], LEVEL).await;
+    let mut mesh = TestMesh::elected(&["a"]).await;
     for (days, want) in [(366, StatusCode::BAD_REQUEST), (365, StatusCode::OK)] {
         let hash = fingerprint(b"secret");
         let token = json!({ "name": "ci", "hash": hash, "access": "viewer", "days": days });
@@ -103,7 +102,7 @@ async fn a_token_lasts_at_most_a_year_and_has_a_rate_limit_of_its_own() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_route_returns_a_secret_and_a_viewer_gets_no_variable() {
     const SECRET: [&str; 2] = ["swordfish", "c3dvcmRmaXNo"];
-    let mesh = TestMesh::at_level(&["a"], LEVEL).await;
+    let mesh = TestMesh::elected(&["a"]).await;
     mesh.ask_ok("a", "POST", "/v1/secrets/shop/key", SECRET[0])
         .await;
     let fields = "      env: { A: hunter2 }\n      secrets: [{ name: key, env: B }]\n";
@@ -157,7 +156,7 @@ async fn no_route_returns_a_secret_and_a_viewer_gets_no_variable() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_leads_hand_out_the_ca_once_and_only_the_join_string_decrypts_it() {
-    let mesh = TestMesh::at_level(&["a"], LEVEL).await;
+    let mesh = TestMesh::elected(&["a"]).await;
     let _agent = TestAgent::open(&mesh, "a", "edge", None).await;
     let invitation = InvitationRequest {
         hash: fingerprint(b"token"),
@@ -293,7 +292,7 @@ async fn a_connection_has_256_concurrent_requests() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_with_the_key_of_another_clusters_node_is_not_ready() {
     undisturbed(async || {
-        let mesh = TestMesh::at_level(&["a"], LEVEL).await;
+        let mesh = TestMesh::elected(&["a"]).await;
         let mut agents = Vec::new();
         for cluster in ["edge", "fog"] {
             let (mut agent, _) = TestAgent::open(&mesh, "a", cluster, None).await;
@@ -318,7 +317,7 @@ async fn a_node_with_the_key_of_another_clusters_node_is_not_ready() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_audit_log_names_the_cluster_that_applied_a_goal() {
     undisturbed(async || {
-        let mesh = TestMesh::at_level(&["a"], LEVEL).await;
+        let mesh = TestMesh::elected(&["a"]).await;
         let (mut agent, _) = TestAgent::open(&mesh, "a", "edge", None).await;
         agent.stay_alive();
         agent.say(report(Vec::new())).await?;

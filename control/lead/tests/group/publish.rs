@@ -6,7 +6,7 @@ use control_api::{
     rollout::Rollout,
     stream::FromAgent,
 };
-use control_model::{feature::LEVEL, publish::PortStatus};
+use control_model::publish::PortStatus;
 use http::StatusCode;
 use weft_testkit::wait::{undisturbed, wait_until};
 
@@ -15,7 +15,6 @@ use crate::{
     calls::{answer, serving},
     goal,
     mesh::{LIMIT, TestMesh},
-    once::leveled,
 };
 
 const FORWARD: &str = "/v1/port-forward/shop/one/web/http";
@@ -41,7 +40,7 @@ fn with_port(agent: &TestAgent, error: &str) -> FromAgent {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_rollout_is_done_only_once_its_published_port_is_open() {
     undisturbed(async || {
-        let mesh = TestMesh::at_level(&["a"], LEVEL).await;
+        let mesh = TestMesh::elected(&["a"]).await;
         let mut agent = serving(&mesh, "a", "edge").await?;
         let published = |name| goal(name).replace("8080 }", "8080, publish: 443 }");
         let apply = async |text: String| mesh.ask("a", "POST", "/v1/applications", &text).await;
@@ -84,7 +83,6 @@ async fn a_rollout_is_done_only_once_its_published_port_is_open() {
 async fn any_lead_forwards_to_the_target_port_and_the_audit_log_has_it_once() {
     undisturbed(async || {
         let mesh = TestMesh::elected(&["a", "b", "c"]).await;
-        leveled(&mesh, "a", LEVEL).await;
         let mut agent = serving(&mesh, "b", "edge").await?;
         let page = Frame::Output("page".into());
         let frames = [Frame::Taken, page, Frame::OutputEnds, Frame::Ended(0)];

@@ -25,7 +25,7 @@ use weft_testkit::wait::{ensure, undisturbed, wait_until};
 use crate::{
     agents::{TestAgent, report},
     mesh::{LIMIT, TestMesh},
-    security::{revoke, start},
+    security::revoke,
 };
 
 /// The credentials of `weft://demo/HOLDER`, issued on first use.
@@ -149,7 +149,7 @@ async fn cut_off(mesh: &TestMesh, at: SocketAddr) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_lead_relays_only_between_nodes_that_list_each_other() {
-    let mesh = start(&["a"]).await;
+    let mesh = TestMesh::elected(&["a"]).await;
     let at = mesh.address("a");
     for holder in ["agent/edge", "user/ann", "lead/z", "relay/r"] {
         assert!(Node::dial(&mesh, holder, at).await.is_err(), "{holder}");
@@ -228,7 +228,7 @@ async fn a_lead_caps_the_rate_and_the_connections_of_its_relay_or_has_none() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_relay_alone_needs_a_lead_to_start_and_for_revocations_but_not_to_go_on() {
-    let mut mesh = start(&["a"]).await;
+    let mut mesh = TestMesh::elected(&["a"]).await;
     let wrong = weft_relay::run(options(&mesh, "node/edge/n1", &["a"]), loopback()).await;
     assert!(matches!(wrong, Err(RelayError::OtherRole(_))));
     let (at, _relay) = standalone(&mesh, &["a"]);
@@ -272,7 +272,7 @@ async fn the_ipv6_wildcard_serves_both_families_and_reports_plain_addresses() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_restarted_lead_does_not_withdraw_the_relays_that_it_has_yet_to_hear_of() {
     undisturbed(async || {
-        let mut mesh = start(&["a"]).await;
+        let mut mesh = TestMesh::elected(&["a"]).await;
         let relays = Some(vec!["relay.example:443".to_owned()]);
         mesh.stop("a").await;
         mesh.start_lead("a").await;

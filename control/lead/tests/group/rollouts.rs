@@ -4,10 +4,7 @@ use control_api::{
     http::{Application, Binding, List},
     rollout::{Rollout, ServiceRevision, SlotState},
 };
-use control_model::{
-    feature::LEVEL,
-    report::{InstanceReport, Phase},
-};
+use control_model::report::{InstanceReport, Phase};
 use weft_testkit::wait::{undisturbed, wait_until};
 
 use crate::{
@@ -27,7 +24,7 @@ async fn rollout(mesh: &TestMesh) -> Rollout {
 
 /// One lead, and the agent of `edge` with a ready instance of `goal`.
 async fn serving(goal: &str) -> Result<(TestMesh, TestAgent), String> {
-    let mesh = TestMesh::at_level(&["a"], LEVEL).await;
+    let mesh = TestMesh::elected(&["a"]).await;
     let mut edge = join(&mesh, "edge").await?;
     until(&mesh, "ready", |list| list.iter().all(|it| it.ready == 1)).await?;
     apply(&mesh, goal).await;

@@ -20,11 +20,6 @@ use crate::{
     mesh::{LIMIT, TestMesh, request_by},
 };
 
-/// A mesh whose leads know tokens and revocations.
-pub(crate) async fn start(leads: &[&str]) -> TestMesh {
-    TestMesh::at_level(leads, 2).await
-}
-
 pub(crate) async fn revoke(mesh: &TestMesh, lead: &str, body: &str) {
     let (status, changed): (_, Changed) = mesh.post(lead, "/v1/revocations", body).await;
     assert_eq!((status, changed.changed), (StatusCode::OK, true), "{body}");
@@ -32,7 +27,7 @@ pub(crate) async fn revoke(mesh: &TestMesh, lead: &str, body: &str) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_lead_admits_a_revoked_certificate_and_a_new_one_is_admitted() {
-    let mesh = start(&["a", "b"]).await;
+    let mesh = TestMesh::elected(&["a", "b"]).await;
     let asks = async |who: &str, lead: &str| {
         let channel = mesh.channel(who, lead);
         request_by(channel, "GET", "/v1/status").await.ok()
@@ -115,7 +110,7 @@ async fn no_lead_admits_a_revoked_certificate_and_a_new_one_is_admitted() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_revoked_lead_is_refused_by_the_others() {
-    let mesh = start(&["a"]).await;
+    let mesh = TestMesh::elected(&["a"]).await;
     let role = Role::Lead {
         name: "z".to_owned(),
     };
@@ -141,7 +136,7 @@ async fn a_revoked_lead_is_refused_by_the_others() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_revoked_agent_s_stream_ends_and_agents_learn_of_their_nodes() {
-    let mesh = start(&["a"]).await;
+    let mesh = TestMesh::elected(&["a"]).await;
     let (mut edge, _) = TestAgent::open(&mesh, "a", "edge", None).await;
     let (mut fog, _) = TestAgent::open(&mesh, "a", "fog", None).await;
     revoke(&mesh, "a", r#"{"holder":"weft://demo/node/edge/n1"}"#).await;
@@ -172,7 +167,7 @@ async fn a_revoked_agent_s_stream_ends_and_agents_learn_of_their_nodes() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_token_opens_the_api_s_own_listener_as_far_as_its_access_goes() {
-    let mesh = start(&["a"]).await;
+    let mesh = TestMesh::elected(&["a"]).await;
     let secret = "5".repeat(64);
     let hash = fingerprint(secret.as_bytes());
     let body = format!(r#"{{"name":"ci","hash":"{hash}","access":"deployer/shop","days":1}}"#);
@@ -265,7 +260,7 @@ async fn a_connection_ends_with_the_certificate_of_the_lead_that_was_dialled() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_removal_of_the_lead_that_is_asked_is_in_the_audit_log() {
-    let mut mesh = start(&["a", "b", "c"]).await;
+    let mut mesh = TestMesh::elected(&["a", "b", "c"]).await;
     let leader = mesh.leader().await;
     let [asked, other] = mesh.others(&leader);
     let path = format!("/v1/leads/{asked}");

@@ -63,14 +63,13 @@ pub(in crate::kubernetes) fn upgrade_from(bed: &Testbed, commit: &str) -> Result
         ensure!(now == before, "{now:?}, before {before:?}");
         Ok("")
     });
-    let adopted = stuck_update::has_controllers(bed);
     bed.check("no user's pod was replaced or restarted", || {
         let now = users_pods(bed)?;
         let (gone, new) = (&pods_before - &now, &now - &pods_before);
         ensure!(now == pods_before, "{new:?}, before {gone:?}");
         Ok(format!("{} pods", now.len()))
     });
-    adopted.and_then(|()| stuck_update::replaces_an_old_pod(bed))?;
+    stuck_update::replaces_an_old_pod(bed)?;
     bed.check("weft logs shows a pod's output", || services::logs(berlin));
     foreign::calico_picks_the_nodes_link(bed);
     foreign::is_refused(bed)?;

@@ -1,4 +1,4 @@
-//! A goal whose update is stuck while the chart is upgraded. The last release leaves its old pods without a controller.
+//! A goal whose update is stuck while the chart is upgraded.
 
 use std::collections::BTreeSet;
 
@@ -29,17 +29,6 @@ pub(super) fn begin(bed: &Testbed) -> Result<()> {
         let is_stuck = |it: &Value| it["status"]["phase"] == "Running" && !pods::is_ready(it);
         ensure!(all.iter().any(is_stuck), "no pod of the new version runs");
         old_pods_answer(bed)
-    })
-}
-
-pub(super) fn has_controllers(bed: &Testbed) -> Result<()> {
-    bed.soon("every pod of the stuck update has a controller", || {
-        let all = bed.berlin.list(PODS)?;
-        ensure!(all.len() > REPLICAS, "it has only {} pods", all.len());
-        let orphans = all.iter().filter(|it| !pods::has_controller(it));
-        let orphans: Vec<_> = orphans.map(name).collect();
-        ensure!(orphans.is_empty(), "{orphans:?} have none");
-        Ok(())
     })
 }
 

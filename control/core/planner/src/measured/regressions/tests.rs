@@ -32,9 +32,9 @@ struct Scene {
 
 impl Scene {
     /// Three replicas have served in the cloud for three minutes.
-    fn serving(calls: Calls, level: u32) -> Self {
+    fn serving(calls: Calls) -> Self {
         let mut world = World::new();
-        world.one(Command::RaiseLevel { level }).unwrap();
+        world.one(Command::RaiseLevel { level: LEVEL }).unwrap();
         world.apply(GOAL).unwrap();
         world.settle();
         world.now_ms += 120_000;
@@ -47,7 +47,7 @@ impl Scene {
 
     /// The fog, 30 ms from the callers, becomes cheapest.
     fn moved(calls: Calls) -> Self {
-        let mut scene = Self::serving(calls, LEVEL);
+        let mut scene = Self::serving(calls);
         scene.cheapen_fog();
         assert_eq!(scene.run(calls, 12), "fog");
         scene
@@ -158,7 +158,7 @@ fn short_spikes_and_trouble_long_after_a_move_undo_nothing() {
 
 #[test]
 fn forced_moves_stay() {
-    let mut drained = Scene::serving(HEALTHY, LEVEL);
+    let mut drained = Scene::serving(HEALTHY);
     let cluster = name("cloud");
     drained
         .world
