@@ -76,6 +76,14 @@ impl Recovery {
     /// # Errors
     /// The lead is running, or the data are damaged or not a lead's.
     pub fn open(dir: PathBuf) -> Result<Self, RecoverError> {
+        Self::replay(dir, Arc::default())
+    }
+
+    /// As [`Recovery::open`], but into the caller's empty `replica`, whose observer sees the state after each entry.
+    ///
+    /// # Errors
+    /// As [`Recovery::open`].
+    pub fn replay(dir: PathBuf, replica: Arc<Replica>) -> Result<Self, RecoverError> {
         let nothing = || RecoverError::Nothing { dir: dir.clone() };
         if !dir.join(FILE).exists() {
             return Err(nothing());
@@ -91,7 +99,6 @@ impl Recovery {
         let disk = Disk::open(Arc::new(folder.clone())).map_err(failed)?;
         audit(&disk).map_err(failed)?;
         let (id, name) = disk.read_identity().map_err(failed)?.ok_or_else(nothing)?;
-        let replica = Arc::new(Replica::default());
         let mut machine = Machine::load(disk.clone(), replica.clone()).map_err(failed)?;
         let next = machine.applied().map_or(0, |applied| applied.index + 1);
         let entries: Vec<Entry> = disk.entries(next..).map_err(failed)?;
