@@ -94,7 +94,7 @@ enum Command {
     Faults(faults::FaultsArgs),
     /// Upgrades real leads one after the other from an older version, and checks what their clients saw.
     Mixed(mixed::MixedArgs),
-    /// Upgrades a whole mesh from an older version, program by program, under load.
+    /// Upgrades a whole mesh from an older version under load: program by program from the last release, else all at once.
     Upgrade(upgrade::UpgradeArgs),
 }
 

@@ -7,7 +7,7 @@ use std::{
     time::{SystemTime, UNIX_EPOCH},
 };
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use clap::Args;
 use weft_rig::command;
 
@@ -26,7 +26,7 @@ pub(crate) const RELEASES: [&str; 6] = [
 
 #[derive(Debug, Args)]
 pub(crate) struct MixedArgs {
-    /// The older version; by default the last release.
+    /// The older version: the last release, which is the default, or a later commit.
     #[arg(long, value_name = "COMMIT")]
     base: Option<String>,
     /// Time under each leader of a mixed group, seconds.
@@ -41,6 +41,20 @@ pub(crate) struct MixedArgs {
 pub(crate) fn base(given: Option<&str>) -> Result<String> {
     let base = given.unwrap_or(RELEASES[0]);
     git(&["rev-parse", "--verify", &format!("{base}^{{commit}}")])
+}
+
+/// True if the programs of a commit work beside those of this source: it is the last release, or follows it.
+pub(crate) fn upgrades_live(commit: &str) -> Result<bool> {
+    let last = base(None)?;
+    Ok(git(&["merge-base", &last, commit])? == last)
+}
+
+/// The options of a lab whose clusters outlast a pause of a busy machine. The first release's lab has none.
+pub(crate) fn long_lease(commit: &str) -> &'static [&'static str] {
+    match commit.starts_with(RELEASES[RELEASES.len() - 1]) {
+        true => &[],
+        false => &["--lease=10"],
+    }
 }
 
 /// The folder with the programs of a commit, which are built once.
@@ -71,6 +85,11 @@ pub(crate) fn older(commit: &str) -> Result<PathBuf> {
 /// Builds both versions and upgrades three leads from one to the other.
 pub(crate) fn run(args: &MixedArgs) -> Result<()> {
     let commit = base(args.base.as_deref())?;
+    ensure!(
+        upgrades_live(&commit)?,
+        "leads older than {} do not work beside those of this source: use cargo xtask upgrade --base {commit:.8}, which stops them first",
+        RELEASES[0]
+    );
     eprintln!("from {}", git(&["log", "-1", "--format=%h %s", &commit])?);
     let older = older(&commit)?;
     let newer = build::debug()?;

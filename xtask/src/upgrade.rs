@@ -1,5 +1,5 @@
-//! Rolling upgrade of a whole mesh under load: leads, agents and NetManagers are replaced one at a time and keep their
-//! data.
+//! Upgrade of a whole mesh under load, which keeps its instances and data. From the last release, leads, agents and
+//! NetManagers are replaced one at a time. From earlier ones, they are all stopped first.
 
 mod volumes;
 
@@ -16,7 +16,7 @@ use crate::{
     demo::{
         self, DemoArgs,
         load::Load,
-        mesh::{LEADS, Mesh, VISITOR, find, text},
+        mesh::{AGENTS, LEADS, Mesh, VISITOR, find, text},
         moves,
         report::{Report, seconds},
     },
@@ -26,7 +26,6 @@ use crate::{
 
 /// The product's programs.
 const PROGRAMS: [&str; 3] = ["weft", "weft-netmanager", "weft-cni"];
-const AGENTS: [&str; 3] = ["agent-cloud", "agent-fog", "agent-edge"];
 /// Pages per second: what tunnels of debug builds carry without a delay that moves services.
 const RATE: &str = "20";
 /// Seconds that a page may take.
@@ -46,7 +45,7 @@ const KEEPER: &str = "
 
 #[derive(Debug, Args)]
 pub(crate) struct UpgradeArgs {
-    /// The older version, as for mixed.
+    /// The older version; by default the last release.
     #[arg(long, value_name = "COMMIT")]
     base: Option<String>,
 }
@@ -67,8 +66,88 @@ pub(crate) fn run(args: &UpgradeArgs) -> Result<()> {
     exchange(&newer, &folder, "bookinfo")?;
     // The older version's own goal file, which has no field that it does not know.
     let goal = git(&["show", &format!("{commit}:examples/bookinfo/bookinfo.yaml")])? + "\n";
-    let steps = |mesh: &Mesh, report: &Report| steps(mesh, report, &goal, (&newer, &folder));
-    demo::in_a_lab(&DemoArgs::default(), &folder, &[], steps)
+    let upgrade = Upgrade {
+        newer: &newer,
+        folder: &folder,
+        is_live: mixed::upgrades_live(&commit)?,
+    };
+    // Starting all daemons at once can take longer than the lab's own lease.
+    let options = match upgrade.is_live {
+        true => &[],
+        false => mixed::long_lease(&commit),
+    };
+    let steps = |mesh: &Mesh, report: &Report| steps(mesh, report, &goal, &upgrade);
+    demo::in_a_lab(&DemoArgs::default(), &folder, options, steps)
+}
+
+/// The exchange of a lab's programs.
+struct Upgrade<'a> {
+    newer: &'a Path,
+    /// The folder from which the lab starts its programs.
+    folder: &'a Path,
+    /// The older programs work beside the newer ones.
+    is_live: bool,
+}
+
+impl Upgrade<'_> {
+    fn install(&self) -> Result<()> {
+        let install = |program| exchange(self.newer, self.folder, program);
+        PROGRAMS.into_iter().try_for_each(install)
+    }
+
+    fn roll(&self, mesh: &Mesh, report: &Report, nodes: &[&str]) -> Result<()> {
+        self.install()?;
+        for (what, names, only) in daemons(nodes) {
+            if what == "NetManagers" {
+                report.check(
+                    "weft diagnose names the nodes that admit every peer",
+                    || {
+                        let finding = unchecked_nodes(mesh)?.context("it has no such finding")?;
+                        ensure!(finding.contains(nodes[0]), "{finding}");
+                        Ok(finding)
+                    },
+                );
+            }
+            report.step(&format!("the {what} are exchanged, one after the other"));
+            report.check(&format!("all goes on with the new {what}"), || {
+                for name in names {
+                    mesh.lab("kill", &[&[*name], only].concat())?;
+                    start(mesh, &[name])?;
+                }
+                Ok("")
+            });
+        }
+        Ok(())
+    }
+
+    fn stop_and_start(&self, mesh: &Mesh, report: &Report, nodes: &[&str]) -> Result<()> {
+        report.step("all daemons are stopped, exchanged and started");
+        for (_, names, only) in daemons(nodes) {
+            mesh.lab("kill", &[names, only].concat())?;
+        }
+        self.install()?;
+        report.check("all goes on with the new programs", || {
+            start(mesh, &[nodes, &AGENTS, &LEADS].concat()).map(|()| "")
+        });
+        Ok(())
+    }
+}
+
+/// Each kind of daemon, its machines, and the options by which `weft lab kill` spares their instances.
+fn daemons<'a>(nodes: &'a [&'a str]) -> [(&'a str, &'a [&'a str], &'a [&'a str]); 3] {
+    [
+        ("leads", &LEADS, &[]),
+        ("agents", &AGENTS, &[]),
+        ("NetManagers", nodes, &["--only", "run"]),
+    ]
+}
+
+/// Starts the machines' daemons, and waits until the mesh has settled.
+fn start(mesh: &Mesh, machines: &[&str]) -> Result<()> {
+    mesh.lab("start", machines)?;
+    wait("a leader", BACK, || mesh.leader().map(drop))?;
+    mesh.nodes_ready(BACK)?;
+    mesh.settled(BACK).map(drop)
 }
 
 /// Replaces a binary that may be running.
@@ -79,7 +158,7 @@ pub(crate) fn exchange(from: &Path, folder: &Path, program: &str) -> Result<()> 
     fs::rename(&new, folder.join(program)).with_context(failed)
 }
 
-fn steps(mesh: &Mesh, report: &Report, goal: &str, (newer, folder): (&Path, &Path)) -> Result<()> {
+fn steps(mesh: &Mesh, report: &Report, goal: &str, upgrade: &Upgrade<'_>) -> Result<()> {
     report.step("the older version runs the shop");
     moves::apply(mesh, "bookinfo", goal)?;
     let level = mesh.cli(&["status"])?["level"].as_u64();
@@ -93,40 +172,12 @@ fn steps(mesh: &Mesh, report: &Report, goal: &str, (newer, folder): (&Path, &Pat
     let url = mesh.page("balanced", 4)?;
     let load = Load::run(mesh, "upgrade", VISITOR, WITHIN, &[&url, "--rate", RATE])?;
     let (before, mark) = (instances(mesh)?, load.mark());
-    for program in PROGRAMS {
-        exchange(newer, folder, program)?;
-    }
     let machines = mesh.get("nodes")?;
     let nodes: Vec<_> = machines.iter().map(|node| text(node, "name")).collect();
-    for (what, names, only) in [
-        ("leads", &LEADS[..], None),
-        ("agents", &AGENTS, None),
-        ("NetManagers", &nodes, Some("run")),
-    ] {
-        if what == "NetManagers" {
-            report.check(
-                "weft diagnose names the nodes that admit every peer",
-                || {
-                    let finding = unchecked_nodes(mesh)?.context("it has no such finding")?;
-                    ensure!(finding.contains(nodes[0]), "{finding}");
-                    Ok(finding)
-                },
-            );
-        }
-        report.step(&format!("the {what} are exchanged, one after the other"));
-        let exchanged = names.iter().try_for_each(|name| {
-            let only = only.map(|word| ["--only", word]);
-            let only = only.iter().flatten().copied();
-            mesh.lab("kill", &[*name].into_iter().chain(only).collect::<Vec<_>>())?;
-            mesh.lab("start", &[name])?;
-            wait("a leader", BACK, || mesh.leader().map(drop))?;
-            mesh.nodes_ready(BACK)?;
-            mesh.settled(BACK).map(drop)
-        });
-        report.claim(
-            &format!("all goes on with the new {what}"),
-            exchanged.map(|()| "").map_err(|error| format!("{error:#}")),
-        );
+    if upgrade.is_live {
+        upgrade.roll(mesh, report, &nodes)?;
+    } else {
+        upgrade.stop_and_start(mesh, report, &nodes)?;
     }
     let after = instances(mesh)?;
     report.claim(
@@ -140,7 +191,9 @@ fn steps(mesh: &Mesh, report: &Report, goal: &str, (newer, folder): (&Path, &Pat
     report.check("the tunnels are renewed", || {
         tunnels_renewed(mesh).map(seconds)
     });
-    report.claim("no request failed meanwhile", load.since(mark)?.flawless());
+    if upgrade.is_live {
+        report.claim("no request failed meanwhile", load.since(mark)?.flawless());
+    }
     report.step("what is new can be used");
     let risen = wait("the feature level", BACK, || {
         let level = mesh.cli(&["status"])?["level"].as_u64();

@@ -16,6 +16,8 @@ use weft_rig::{command::stdout_of, outcome::Outcome, wait::wait};
 const DESK: &str = "lead-a";
 /// The machines of the leads.
 pub(crate) const LEADS: [&str; 3] = ["lead-a", "lead-b", "lead-c"];
+/// The machines of the agents.
+pub(crate) const AGENTS: [&str; 3] = ["agent-cloud", "agent-fog", "agent-edge"];
 /// Time without change after which the mesh counts as settled: several passes of the leader's control loop.
 const AT_REST: Duration = Duration::from_millis(1500);
 /// The slot of the demo's visitor.
