@@ -6,9 +6,9 @@ use anyhow::Result;
 use clap::{Parser, Subcommand};
 
 use crate::{
-    advisories, bench, build, check, compose, console, demo, ebpf, faults, fuzz, host, imports,
-    kubernetes, lab, lint, mixed, network, package, release, sim, software, stories, suites,
-    tally::Tally, upgrade, vm, year,
+    advisories, bench, build, check, compose, console, demo, ebpf, faults, fixtures, fuzz, host,
+    imports, kubernetes, lab, lint, mixed, network, package, release, sim, software, stories,
+    suites, tally::Tally, upgrade, vm, year,
 };
 
 /// Builds, tests, measures and shows Weft.
@@ -96,6 +96,8 @@ enum Command {
     Mixed(mixed::MixedArgs),
     /// Upgrades a whole mesh from an older version under load: program by program from the last release, else all at once.
     Upgrade(upgrade::UpgradeArgs),
+    /// Records a release's stored data in tests/fixtures, which the tests replay.
+    Fixtures(fixtures::FixturesArgs),
 }
 
 impl Xtask {
@@ -141,6 +143,7 @@ impl Xtask {
             Command::Faults(args) => faults::run(&args),
             Command::Mixed(args) => mixed::run(&args),
             Command::Upgrade(args) => upgrade::run(&args),
+            Command::Fixtures(args) => fixtures::run(&args),
         };
         done.map(|()| None)
     }

@@ -89,6 +89,9 @@ impl Needs {
             ("/usr/bin/python3", "python3"),
         ],
     };
+    pub(crate) const ZSTD: Self = Self {
+        programs: &[("zstd", "zstd")],
+    };
     pub(crate) const SCRIPTS: Self = Self {
         programs: &[("/usr/bin/python3", "python3"), ("openssl", "openssl")],
     };

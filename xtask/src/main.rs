@@ -18,6 +18,7 @@ mod demo;
 mod ebpf;
 mod elf;
 mod faults;
+mod fixtures;
 mod fuzz;
 mod host;
 mod imports;

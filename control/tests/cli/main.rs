@@ -13,6 +13,7 @@ mod operations;
 mod placement;
 mod promises;
 mod reference;
+mod releases;
 mod ui;
 
 use std::{
