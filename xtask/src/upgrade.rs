@@ -185,7 +185,8 @@ fn steps(mesh: &Mesh, report: &Report, goal: &str, upgrade: &Upgrade<'_>) -> Res
         if after == before {
             Ok(format!("{} processes", after.len()))
         } else {
-            Err(format!("{before:?}, and then {after:?}"))
+            let moves = mesh.attempt(&["history", "shop/bookinfo"])?.stdout;
+            Err(format!("{before:?}, and then {after:?}\n{moves}"))
         },
     );
     report.check("the tunnels are renewed", || {
