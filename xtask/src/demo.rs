@@ -16,7 +16,7 @@ pub(crate) mod mesh;
 pub(crate) mod moves;
 mod node_lost;
 mod paths;
-mod placing;
+pub(crate) mod placing;
 mod reaching;
 pub(crate) mod report;
 mod watch;

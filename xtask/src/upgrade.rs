@@ -160,6 +160,7 @@ pub(crate) fn exchange(from: &Path, folder: &Path, program: &str) -> Result<()> 
 
 fn steps(mesh: &Mesh, report: &Report, goal: &str, upgrade: &Upgrade<'_>) -> Result<()> {
     report.step("the older version runs the shop");
+    demo::placing::await_round_trips(mesh)?;
     moves::apply(mesh, "bookinfo", goal)?;
     let level = mesh.cli(&["status"])?["level"].as_u64();
     let keeper = (level >= Some(VOLUME_LEVEL)).then(|| App::new(mesh, "keeper", KEEPER));

@@ -16,9 +16,8 @@ use super::{
 const MAX_RTT_US: u64 = 80_000;
 const HEADER: &str = "INSTANCE       RUNS IN   EUR/h  gCO2e/h  ms a call  NEXT BEST";
 
-/// Applies the shop, says for each service where it runs and why, and waits until all of it is ready.
-pub(super) fn show(mesh: &Mesh, report: &Report) -> Result<()> {
-    report.step("a. weft apply -f examples/bookinfo/bookinfo.yaml");
+/// Waits until the shop can be placed by true round trips.
+pub(crate) fn await_round_trips(mesh: &Mesh) -> Result<()> {
     // Without round trips the latency limits would keep everything beside the visitor.
     mesh.round_trips_measured(TIMEOUT)?;
     wait(
@@ -32,7 +31,14 @@ pub(super) fn show(mesh: &Mesh, report: &Report) -> Result<()> {
             }
             Ok(())
         },
-    )?;
+    )
+    .map(drop)
+}
+
+/// Applies the shop, says for each service where it runs and why, and waits until all of it is ready.
+pub(super) fn show(mesh: &Mesh, report: &Report) -> Result<()> {
+    report.step("a. weft apply -f examples/bookinfo/bookinfo.yaml");
+    await_round_trips(mesh)?;
     let file = goal_file();
     let file = file.to_str().context("the goal file's path is not UTF-8")?;
     let answer = mesh.cli(&["apply", "-f", file])?;
