@@ -15,13 +15,16 @@ pub(super) struct Exposure {
     pub(super) is_cut: bool,
     /// A lasting break borders on one of its clusters, so a pending slot may need others to move.
     pub(super) is_beside_break: bool,
-    /// A recent fault distorts its round trips and prices, so nothing moves for them.
+    /// A recent fault or a restart distorts its round trips and prices, so nothing moves for them.
     pub(super) is_unsteady: bool,
 }
 
 impl Exposure {
     pub(super) fn of(kb: &KnowledgeBase, (app, state): (&AppName, &AppState)) -> Self {
-        let mut exposure = Self::default();
+        let mut exposure = Self {
+            is_unsteady: lacks_round_trip(kb, (app, state)),
+            ..Self::default()
+        };
         let (paths, recent) = (kb.clusters().paths(), kb.clusters().recent_paths());
         if paths.unreachable.is_empty() && recent.is_empty() {
             return exposure;
@@ -63,6 +66,29 @@ impl Exposure {
         }
         exposure
     }
+}
+
+/// True if a latency limit spans a working path without a round trip, as after the nodes at both ends have restarted.
+/// A mesh with anchors estimates those.
+fn lacks_round_trip(kb: &KnowledgeBase, (app, state): (&AppName, &AppState)) -> bool {
+    let is_unknown = |a: &Name, b: &Name| {
+        a != b && kb.rtt_between(a, b).is_none() && !kb.clusters().paths().is_broken(a, b)
+    };
+    let mut limited = state
+        .spec
+        .links
+        .iter()
+        .filter(|it| it.max_latency.is_some());
+    kb.clusters().anchors().is_none()
+        && limited.any(|link| {
+            let (callers, callees) = (
+                clusters(kb, &app.service(&link.from)),
+                clusters(kb, &link.to),
+            );
+            callers
+                .iter()
+                .any(|a| callees.iter().any(|b| is_unknown(a, b)))
+        })
 }
 
 /// The clusters of a service's slots, except the lost ones.

@@ -20,6 +20,8 @@ pub(super) struct Faults {
     causes: BTreeMap<(String, String), PathCause>,
     /// The round trips that differ from the usual, microseconds.
     rtt_us: ClusterPairs<u32>,
+    /// The pairs whose nodes have not probed each other yet.
+    unmeasured: ClusterPairs<bool>,
 }
 
 impl Faults {
@@ -50,7 +52,8 @@ impl Faults {
                 if let Some(cause) = cause {
                     report.paths.insert(peer.number, PeerPath::broken(cause));
                 }
-                if cause.is_none_or(|it| it.state() == PathState::Relayed) {
+                let is_measured = self.unmeasured.get(&fixture::name(from.0), name).is_none();
+                if is_measured && cause.is_none_or(|it| it.state() == PathState::Relayed) {
                     let changed = self.rtt_us.get(&fixture::name(from.0), name).copied();
                     let rtt_us = changed.unwrap_or_else(|| rtt_us(from.0, name.as_str()));
                     report.rtt_us.insert(peer.number, rtt_us);
@@ -81,6 +84,11 @@ impl World {
     pub fn set_rtt(&mut self, a: &str, b: &str, rtt_us: u32) {
         let [a, b] = [a, b].map(fixture::name);
         self.faults.rtt_us.set(&a, &b, Some(rtt_us));
+    }
+
+    pub fn forget_rtt(&mut self, a: &str, b: &str) {
+        let [a, b] = [a, b].map(fixture::name);
+        self.faults.unmeasured.set(&a, &b, Some(true));
     }
 
     pub fn heal(&mut self) {

@@ -96,6 +96,16 @@ fn every_replica_is_within_the_limit_unless_the_plain_name_leads_to_the_closest(
 }
 
 #[test]
+fn a_round_trip_that_is_missing_after_a_restart_moves_nothing() {
+    let mut world = running(newest(), &near("", "maxLatency: 100ms"));
+    assert_eq!(clusters(&world, STOCK), ["cloud"]);
+    world.forget_rtt("edge", "cloud");
+    world.run(30);
+    assert_eq!(world.kb.rtt_between(&name("edge"), &name("cloud")), None);
+    assert_eq!(clusters(&world, STOCK), ["cloud"]);
+}
+
+#[test]
 fn a_service_follows_a_cluster_that_moves_without_a_rest_and_without_a_gap() {
     let ingress = "ingress: [{ cluster: edge, rate: 1, maxLatency: 20ms }]";
     for (stock, link) in [("", "maxLatency: 20ms"), (ingress, "")] {
