@@ -285,7 +285,9 @@ spec:
                   description: One service.
                   properties:
                     addresses:
-                      description: The IP addresses of a database or device outside the mesh. With `balanced` they share the connections.
+                      description: >-
+                        The IP addresses of a database or device outside the mesh. With `balanced` they
+                        share the connections.
                       items:
                         x-kubernetes-int-or-string: true
                       type: array
