@@ -71,24 +71,30 @@ impl Exposure {
 /// True if a latency limit spans a working path without a round trip, as after the nodes at both ends have restarted.
 /// A mesh with anchors estimates those.
 fn lacks_round_trip(kb: &KnowledgeBase, (app, state): (&AppName, &AppState)) -> bool {
-    let is_unknown = |a: &Name, b: &Name| {
-        a != b && kb.rtt_between(a, b).is_none() && !kb.clusters().paths().is_broken(a, b)
-    };
-    let mut limited = state
-        .spec
-        .links
-        .iter()
-        .filter(|it| it.max_latency.is_some());
-    kb.clusters().anchors().is_none()
-        && limited.any(|link| {
-            let (callers, callees) = (
-                clusters(kb, &app.service(&link.from)),
-                clusters(kb, &link.to),
-            );
-            callers
-                .iter()
-                .any(|a| callees.iter().any(|b| is_unknown(a, b)))
+    if kb.clusters().anchors().is_some() {
+        return false;
+    }
+    let is_unknown = |from: &Name, to: &BTreeSet<&Name>| {
+        to.iter().any(|&to| {
+            from != to
+                && kb.rtt_between(from, to).is_none()
+                && !kb.clusters().paths().is_broken(from, to)
         })
+    };
+    // A cluster without nodes would never be measured.
+    let can_probe =
+        |it: &Name| !kb.clusters().is_lost(it) && kb.clusters().nodes_in(it).next().is_some();
+    let links = state.spec.links.iter();
+    links.filter(|it| it.max_latency.is_some()).any(|link| {
+        let callees = clusters(kb, &link.to);
+        let callers = clusters(kb, &app.service(&link.from));
+        callers.iter().any(|from| is_unknown(from, &callees))
+    }) || state.spec.services.iter().any(|(name, goal)| {
+        let ingress = goal.ingress.iter();
+        ingress
+            .filter(|it| it.max_latency.is_some() && can_probe(&it.cluster))
+            .any(|it| is_unknown(&it.cluster, &clusters(kb, &app.service(name))))
+    })
 }
 
 /// The clusters of a service's slots, except the lost ones.

@@ -278,12 +278,13 @@ impl PlacementNeeds {
             self.task.resting.insert(slot.clone());
         }
         // Its latency limit may fail only for the moment.
-        if exposure.is_unsteady && is_joined && !is_cut {
+        let has_limit = has_latency_limit(&state.spec, &slot.service);
+        if exposure.is_unsteady && (is_joined || has_limit) && !is_cut {
             return;
         }
         let is_changed = goal_is_newer && now_ms.saturating_sub(state.changed_ms) < COOL_DOWN_MS;
         // No rest holds a slot beyond a latency limit. A longer round trip has lasted before the leads learn of it.
-        let is_limited = !has_one_writer && !stays && has_latency_limit(&state.spec, &slot.service);
+        let is_limited = !has_one_writer && !stays && has_limit;
         if is_changed || is_free || is_cut || is_limited {
             self.task.settled.insert(slot.clone());
         }

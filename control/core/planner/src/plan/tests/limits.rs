@@ -97,12 +97,15 @@ fn every_replica_is_within_the_limit_unless_the_plain_name_leads_to_the_closest(
 
 #[test]
 fn a_round_trip_that_is_missing_after_a_restart_moves_nothing() {
-    let mut world = running(newest(), &near("", "maxLatency: 100ms"));
-    assert_eq!(clusters(&world, STOCK), ["cloud"]);
-    world.forget_rtt("edge", "cloud");
-    world.run(30);
-    assert_eq!(world.kb.rtt_between(&name("edge"), &name("cloud")), None);
-    assert_eq!(clusters(&world, STOCK), ["cloud"]);
+    let ingress = "ingress: [{ cluster: edge, rate: 1, maxLatency: 100ms }]";
+    for (stock, link) in [("", "maxLatency: 100ms"), (ingress, "")] {
+        let mut world = running(newest(), &near(stock, link));
+        assert_eq!(clusters(&world, STOCK), ["cloud"]);
+        world.forget_rtt("edge", "cloud");
+        world.run(30);
+        assert_eq!(world.kb.rtt_between(&name("edge"), &name("cloud")), None);
+        assert_eq!(clusters(&world, STOCK), ["cloud"], "{stock} {link}");
+    }
 }
 
 #[test]
