@@ -383,7 +383,7 @@ fn lines(problem: &Problem) -> String {
     text
 }
 
-/// Whether member `id` votes, and whoever it replaces is gone.
+/// True if member `id` votes, and whoever it replaces is gone.
 pub(crate) fn settled(leads: &[Lead], id: u64) -> bool {
     let new = leads.iter().find(|lead| lead.id == id);
     new.is_some_and(|new| {

@@ -1,6 +1,6 @@
 //! The names that an identity may hold.
 
-/// Whether `name` may stand in an identity: an RFC 1123 label, 1 to 63 of `a-z 0-9 -`, no hyphen at the ends.
+/// True if `name` may stand in an identity: an RFC 1123 label, 1 to 63 of `a-z 0-9 -`, no hyphen at the ends.
 #[must_use]
 pub fn is_label(name: &str) -> bool {
     (1..=63).contains(&name.len())
@@ -11,7 +11,7 @@ pub fn is_label(name: &str) -> bool {
             .all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-')
 }
 
-/// Whether `name` may be a node's: labels with dots between them, 253 characters at the most (RFC 1123, as in Kubernetes).
+/// True if `name` may be a node's: labels with dots between them, 253 characters at the most (RFC 1123, as in Kubernetes).
 #[must_use]
 pub fn is_node_name(name: &str) -> bool {
     name.len() <= 253 && name.split('.').all(is_label)

@@ -61,7 +61,7 @@ impl Revoked {
         })
     }
 
-    /// Whether the certificate with these [`CertificateInfo::marks`], or one of its signers, is revoked.
+    /// True if the certificate with these [`CertificateInfo::marks`], or one of its signers, is revoked.
     #[must_use]
     pub fn holds_any(&self, marks: &[RevocationKey]) -> bool {
         let mut marks = marks.iter();
@@ -209,7 +209,7 @@ impl<S> VerifiedStream<S> {
         &self.shown
     }
 
-    /// Whether the peer has lost its CA and the grace period is over.
+    /// True if the peer has lost its CA and the grace period is over.
     fn is_alone(&mut self) -> bool {
         if !self
             .revoked

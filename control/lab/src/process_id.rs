@@ -33,7 +33,7 @@ fn start_time(stat: &str) -> Option<u64> {
     (state != "Z" || threads > 1).then_some(started)
 }
 
-/// Whether it still runs.
+/// True while the process runs.
 pub(crate) fn lives(id: ProcessId) -> bool {
     of(id.pid) == Some(id)
 }

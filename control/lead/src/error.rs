@@ -101,7 +101,7 @@ impl LeadError {
         }
     }
 
-    /// Whether starting it again can change nothing: another member must take its place.
+    /// True if starting the lead again can change nothing: another member must take its place.
     #[must_use]
     pub fn is_final(&self) -> bool {
         matches!(

@@ -130,7 +130,7 @@ impl Grants {
 }
 
 impl GroupStatus<'_> {
-    /// Whether this leader holds its lease: a majority's promises still run, so no other leader can have been elected.
+    /// True if this leader holds its lease: a majority's promises still run, so no other leader can have been elected.
     pub fn has_majority(self, grants: &Grants) -> bool {
         let membership = self.metrics.membership_config.membership();
         let voters = membership.get_joint_config();

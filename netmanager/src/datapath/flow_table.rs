@@ -20,7 +20,7 @@ const STEP: usize = 1_024;
 pub struct Page {
     pub flows: Vec<(FlowKey, Flow)>,
     pub map: &'static str,
-    /// Whether the walk is through the map.
+    /// True if this page ends the walk through the map.
     pub is_last: bool,
 }
 

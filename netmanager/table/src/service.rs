@@ -54,7 +54,7 @@ pub struct Service {
 }
 
 impl Service {
-    /// Whether it has `instance` VIPs and one of its own replicas may call it from this node.
+    /// True if the service has `instance` VIPs and one of its own replicas may call it from this node.
     #[must_use]
     pub fn is_called_by_replicas(&self) -> bool {
         let mut callers = self.callers.iter().flat_map(|it| &it.linked().services);
@@ -71,7 +71,7 @@ pub struct Callers {
     /// The namespaces all of whose pods may.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub namespaces: Vec<String>,
-    /// Whether the host's processes may, and pods that are not attached.
+    /// The host's processes may call the service, and so may pods that are not attached.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub hosts: bool,
     /// Narrows `hosts` to the published ports; empty means every port of every VIP.
@@ -120,7 +120,7 @@ pub struct Backend {
     pub addr6: Ipv6Addr,
     /// Its endpoint's IPv4 address.
     pub addr4: Option<Ipv4Addr>,
-    /// Whether new flows may pick it.
+    /// The state decides whether new flows may pick this backend.
     pub state: BackendState,
     /// It is draining only because it is not ready, and is still its slot's live instance. Where
     /// [`Service::is_called_by_replicas`], its `instance` VIP leads to it.
@@ -131,7 +131,7 @@ pub struct Backend {
     pub ports: Option<Vec<Port>>,
 }
 
-/// Whether new flows may pick a backend.
+/// A backend's availability to new flows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum BackendState {

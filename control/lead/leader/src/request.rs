@@ -68,14 +68,14 @@ pub enum Ask {
 }
 
 impl Ask {
-    /// Whether a retry could apply a change twice.
+    /// True if a retry could apply a change twice.
     pub(crate) fn counts_twice(&self) -> bool {
         let is_keyed = |command: &Command| matches!(command, Command::Once(_));
         let commands = self.commands();
         commands.is_some_and(|commands| !commands.iter().all(is_keyed))
     }
 
-    /// Whether it may be batched. Urgent commands may not: full disks refuse a batch as a whole.
+    /// Urgent commands are never batched: full disks refuse a batch as a whole.
     pub(crate) fn can_batch(&self) -> bool {
         let is_urgent = |commands: &[Command]| commands.iter().all(is_urgent);
         !self.counts_twice() && !self.commands().is_some_and(is_urgent)
@@ -150,7 +150,7 @@ pub enum AskError {
 }
 
 impl AskError {
-    /// Whether another attempt may help.
+    /// True if another attempt may help.
     pub(crate) fn is_transient(&self) -> bool {
         matches!(
             self,
@@ -159,7 +159,7 @@ impl AskError {
     }
 }
 
-/// Whether a command is accepted while the disks are full. Audit records are, since they precede repairs such as
+/// True if a command is accepted while the disks are full. Audit records are, since they precede repairs such as
 /// replacing a lead. So are revocations, which cannot wait, and a rise of the level, for which agents may wait.
 pub(crate) fn is_urgent(command: &Command) -> bool {
     match command {

@@ -410,7 +410,7 @@ pub struct Volume {
     /// True if every host sees the same `host_path`. A writable one lacks it only in a goal from before 0.6.0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub shared: Option<bool>,
-    /// Whether each instance gets an empty one that ends with it.
+    /// Each instance gets an empty directory, which ends with the instance.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub empty_dir: bool,
     /// The space that its claim requests on Kubernetes.

@@ -134,7 +134,7 @@ impl PlanCache {
         last.is_some_and(|it| matches!(&it.found, PlanResult::Nothing(last) if **last == *wants))
     }
 
-    /// Whether placing the application would repeat the last attempt, as far as that is known without computing its needs.
+    /// True if placing the application would repeat the last attempt, as far as is known without computing its needs.
     pub(super) fn knows(&self, app: &AppName, when: &InputVersions) -> bool {
         let last = self.last(app, when);
         last.is_some_and(|it| match &it.found {
