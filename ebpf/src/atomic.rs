@@ -14,7 +14,7 @@ pub(crate) unsafe fn add(word: *mut u64, value: u64) {
     let _ = unsafe { atomic_xadd::<u64, u64, { AtomicOrdering::Relaxed }>(word, value) };
 }
 
-/// The same for half a word.
+/// Adds to half a word atomically.
 ///
 /// # Safety
 ///

@@ -21,7 +21,6 @@ use crate::{
     maps::MMAPABLE,
     parse::{Kind, Packet},
     skb::Skb,
-    traffic,
 };
 
 #[map]
@@ -64,7 +63,7 @@ pub(crate) fn note(skb: &Skb, packet: &mut Packet) {
     if !is_event || packet.counter == 0 {
         return;
     }
-    let (endpoint, (port_be, _)) = (traffic::caller(packet), ports(packet));
+    let (endpoint, (port_be, _)) = (packet.caller(), ports(packet));
     let Some(cell) = CALLS.get_ptr_mut(direct_port(endpoint, port_be) % CALL_CELLS) else {
         return;
     };
@@ -129,7 +128,7 @@ fn prefetch(packet: &Packet, caller: u32, port_be: u16) {
     }
 }
 
-/// The same for the queue that [`commit`] will add to.
+/// Starts to fetch the cache line of the queue that [`commit`] will add to.
 #[inline(always)]
 fn prefetch_queue(backend: u32) {
     if let Some(queue) = QUEUES.get_ptr_mut(backend % QUEUE_CELLS) {

@@ -12,7 +12,10 @@ use ebpf_common::{
     reason::Reason,
 };
 
-use crate::{maps, parse::Packet, skb::Skb};
+use crate::{
+    parse::{self, Packet},
+    skb::Skb,
+};
 
 // The loader sets the sizes: half as many VIPs as `VIPS` has entries, because a VIP has two at least.
 #[map]
@@ -58,7 +61,7 @@ pub(crate) fn opened(packet: &Packet) {
 /// Counts the packet at hand for the VIP that refuses it, where it is known.
 #[inline(always)]
 pub(crate) fn refused(reason: Reason) {
-    let Ok(packet) = maps::scratch() else { return };
+    let Ok(packet) = parse::scratch() else { return };
     if packet.counter == 0 {
         return;
     }

@@ -44,9 +44,8 @@ use ebpf_common::{
 
 use crate::{
     maps::{self, Entry, InsertResult, LockedEntry, Table, Tally},
-    parse::{Family, Kind, Packet},
+    parse::{Family, Kind, Packet, Tuple},
     traffic,
-    translate::Tuple,
 };
 
 #[inline(never)]
@@ -317,7 +316,7 @@ fn inbound_key(packet: &Packet, endpoint: u32) -> FlowKey {
     }
 }
 
-/// The same for the datagrams that come back to the sender of this one.
+/// The key of the note that admits the datagrams that come back to the sender of this one.
 #[inline(always)]
 fn returning_key(packet: &Packet, endpoint: u32) -> FlowKey {
     FlowKey {

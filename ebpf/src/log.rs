@@ -17,7 +17,11 @@ use ebpf_common::{
     reason::Reason,
 };
 
-use crate::{deliver::NextHop, maps, parse::Packet};
+use crate::{
+    deliver::NextHop,
+    maps,
+    parse::{self, Packet},
+};
 
 #[map]
 static LOG: RingBuf = RingBuf::with_byte_size(256 << 10, 0);
@@ -58,7 +62,7 @@ pub(crate) fn ended(packet: &Packet, born_s: u32) {
 /// Logs the refusal of the current packet, if its addresses were parsed.
 #[inline(always)]
 pub(crate) fn refused(reason: Reason) {
-    if let Ok(packet) = maps::scratch()
+    if let Ok(packet) = parse::scratch()
         && packet.known != 0
         && is_wanted(packet)
     {

@@ -97,7 +97,7 @@ fn refused(skb: &mut Skb, reason: Reason) -> i32 {
     refuse::answer(skb, reason).map_or_else(|| dropped(reason), |action| counted(reason, action))
 }
 
-/// The same for a packet of the tunnel.
+/// Counts a packet of the tunnel, and answers it where its sender is owed an answer.
 #[inline(never)]
 fn refused_peer(skb: &mut Skb, reason: Reason) -> i32 {
     if reason == Reason::Held {

@@ -31,7 +31,7 @@ pub(crate) use self::{
     lock::LockedEntry,
     place::{DirectCell, LockedCell},
 };
-use crate::{atomic, parse::Packet};
+use crate::atomic;
 
 /// `BPF_F_MMAPABLE` of `linux/bpf.h`: user space changes the map with the same atomic operations.
 pub(crate) const MMAPABLE: u32 = 1 << 10;
@@ -76,25 +76,11 @@ static SETTLED: HashMap<u32, Settled> = HashMap::with_max_entries(131_072, BPF_F
 #[map]
 static REASONS: PerCpuArray<u64> = PerCpuArray::with_max_entries(64, 0);
 #[map]
-static SCRATCH: PerCpuArray<Packet> = PerCpuArray::with_max_entries(1, 0);
-#[map]
 static PROGRAMS: ProgramArray = ProgramArray::with_max_entries(PROGRAM_SLOTS, 0);
 
 #[inline(always)]
 pub(crate) fn config() -> Result<&'static Config, Reason> {
     CONFIG.get(0).ok_or(Reason::Internal)
-}
-
-/// Per-CPU working memory for the current packet. It saves stack, and the verifier does not track its contents. A
-/// program borrows it at its start; the code that answers, counts and logs a refusal borrows it again, strictly in
-/// turn.
-#[inline(always)]
-pub(crate) fn scratch() -> Result<&'static mut Packet, Reason> {
-    let packet = SCRATCH.get_ptr_mut(0).ok_or(Reason::Internal)?;
-    // SAFETY: the element is this CPU's own, and a program runs to its end before the next starts on this CPU
-    // (softirq). It is borrowed again only after the refusing code has returned and the earlier reference is dead. The
-    // initial zeroes are valid for each of its enums.
-    Ok(unsafe { &mut *packet })
 }
 
 // Two look-ups by hash were half of what a packet of a known flow cost (measured: 170 of 350 ns).

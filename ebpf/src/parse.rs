@@ -6,11 +6,13 @@
 
 pub(crate) mod odd;
 
+use aya_ebpf::{macros::map, maps::PerCpuArray};
 use ebpf_common::{
     addr::ECHO_PORT,
     call::Step,
     layout::{
-        Addr, Flow, FlowKey, LOG_MARK, PATH_PORT, PROTO_ICMP, PROTO_ICMP6, PROTO_TCP, PROTO_UDP,
+        Addr, FLOW_REVERSE, Flow, FlowKey, LOG_MARK, PATH_PORT, PROTO_ICMP, PROTO_ICMP6, PROTO_TCP,
+        PROTO_UDP,
     },
     reason::Reason,
 };
@@ -25,7 +27,6 @@ use crate::{
     },
     maps::{self, Cursor},
     skb::{Skb, copy_address},
-    translate::Tuple,
 };
 
 /// The version of the IP header.
@@ -99,7 +100,17 @@ pub(crate) enum Part {
     Last,
 }
 
-/// A packet's tuple and what its flow needs to know of it. It lives in a map ([`crate::maps::scratch`]).
+/// Addresses and ports; for ICMP echo the identifier stands in `sport_be` (request) or `dport_be` (reply).
+#[derive(Clone, Copy)]
+#[repr(C)]
+pub(crate) struct Tuple {
+    pub(crate) src: Addr,
+    pub(crate) dst: Addr,
+    pub(crate) sport_be: u16,
+    pub(crate) dport_be: u16,
+}
+
+/// A packet's tuple and what its flow needs to know of it. It lives in a map ([`scratch`]).
 pub(crate) struct Packet {
     /// The tuple; `endpoint` and `direction` are the caller's to set. A later fragment has no ports.
     pub(crate) key: FlowKey,
@@ -169,7 +180,33 @@ pub(crate) struct Packet {
 /// The longest quote of an answer: an IPv6 header with a chain, and a TCP header.
 pub(crate) const QUOTE_MOST: usize = odd::DEEPEST;
 
+#[map]
+static SCRATCH: PerCpuArray<Packet> = PerCpuArray::with_max_entries(1, 0);
+
+/// Per-CPU working memory for the current packet. It saves stack, and the verifier does not track its contents. A
+/// program borrows it at its start; the code that answers, counts and logs a refusal borrows it again, strictly in
+/// turn.
+#[inline(always)]
+pub(crate) fn scratch() -> Result<&'static mut Packet, Reason> {
+    let packet = SCRATCH.get_ptr_mut(0).ok_or(Reason::Internal)?;
+    // SAFETY: the element is this CPU's own, and a program runs to its end before the next starts on this CPU
+    // (softirq). It is borrowed again only after the refusing code has returned and the earlier reference is dead. The
+    // initial zeroes are valid for each of its enums.
+    Ok(unsafe { &mut *packet })
+}
+
 impl Packet {
+    /// The number of the endpoint that opened a translated packet's flow.
+    #[inline(always)]
+    pub(crate) fn caller(&self) -> u32 {
+        // The reply of a hairpin is addressed to the node endpoint, and goes back to its sender.
+        if self.key.direction == FLOW_REVERSE && self.to.dst != self.key.dst {
+            self.sender
+        } else {
+            self.key.endpoint
+        }
+    }
+
     /// A TCP segment that opens a connection.
     #[inline(always)]
     pub(crate) const fn opens(&self) -> bool {

@@ -13,7 +13,7 @@ use crate::{
     error, flow, fragment,
     header::{ETHERNET_LEN, TCP_LEN},
     log, maps,
-    parse::{Family, Kind, Packet, Part},
+    parse::{self, Family, Kind, Packet, Part},
     skb::Skb,
     traffic, translate, vip,
 };
@@ -21,7 +21,7 @@ use crate::{
 /// Handles one frame; returns the TC action that forwards it.
 #[inline(always)]
 pub(crate) fn from_endpoint(skb: &mut Skb) -> Result<i32, Reason> {
-    let packet = maps::scratch()?;
+    let packet = parse::scratch()?;
     packet.begin();
     let config = maps::config()?;
     let endpoint = maps::endpoint(skb.ifindex()).ok_or(Reason::SpoofedSource)?;

@@ -12,7 +12,7 @@ use crate::{
     csum,
     header::{ETHERNET_LEN, Ethernet, IPV4_LEN, IPV4_PLAIN, Ipv4, Ipv6},
     maps,
-    parse::{Kind, Packet},
+    parse::{self, Kind, Packet},
     skb::Skb,
 };
 
@@ -60,7 +60,7 @@ pub(crate) fn answer(skb: &mut Skb, reason: Reason) -> Option<i32> {
     if answer == Answer::Silence {
         return None;
     }
-    let packet = maps::scratch().ok()?;
+    let packet = parse::scratch().ok()?;
     let config = maps::config().ok()?;
     let sender = maps::endpoint(skb.ifindex())?.number;
     let plain = ETHERNET_LEN + packet.family.len();
@@ -86,7 +86,7 @@ pub(crate) fn answer_peer(skb: &mut Skb, reason: Reason) -> Option<i32> {
     if answer_to(reason) != Answer::Expired || skb.segment_len() != 0 {
         return None;
     }
-    let packet = maps::scratch().ok()?;
+    let packet = parse::scratch().ok()?;
     let config = maps::config().ok()?;
     if packet.is_later() || !maps::spend_answer(TUNNEL) {
         return None;

@@ -284,7 +284,7 @@ pub(crate) fn copy_address(to: &mut [u32; 4], from: &[u32; 4]) {
     }
 }
 
-/// The same for a MAC address, which is always 2-byte aligned.
+/// Copies a MAC address by halves of words: it is always 2-byte aligned.
 #[inline(always)]
 pub(crate) fn copy_mac(to: &mut [u8; 6], from: &[u8; 6]) {
     let from = from.as_ptr().cast::<u16>();

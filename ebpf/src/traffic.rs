@@ -8,7 +8,7 @@
 //! Only packets with data look into `TRAFFIC`. User space reads it and removes idle entries.
 
 use aya_ebpf::{macros::map, maps::PerCpuHashMap};
-use ebpf_common::layout::{FLOW_REVERSE, Traffic, TrafficKey, turn_tag};
+use ebpf_common::layout::{Traffic, TrafficKey, turn_tag};
 
 use crate::{
     call,
@@ -58,17 +58,6 @@ pub(crate) fn count(skb: &Skb, l2: usize, packet: &Packet) {
     add(packet, u64::from(skb.len()) - l2 as u64);
 }
 
-/// The number of the endpoint that opened a translated packet's flow.
-#[inline(always)]
-pub(crate) fn caller(packet: &Packet) -> u32 {
-    // The reply of a hairpin is addressed to the node endpoint, and goes back to its sender.
-    if packet.key.direction == FLOW_REVERSE && packet.to.dst != packet.key.dst {
-        packet.sender
-    } else {
-        packet.key.endpoint
-    }
-}
-
 #[inline(never)]
 fn add(packet: &Packet, bytes: u64) {
     let has_data = match packet.kind {
@@ -80,7 +69,7 @@ fn add(packet: &Packet, bytes: u64) {
         return;
     }
     let key = TrafficKey {
-        endpoint: caller(packet),
+        endpoint: packet.caller(),
         counter: packet.counter,
     };
     let calls = u64::from(packet.calls);

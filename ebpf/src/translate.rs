@@ -7,24 +7,14 @@
 //! Only the first fragment of a datagram has its checksum, over all of it: the difference is added there, and the
 //! later ones have other addresses only.
 
-use ebpf_common::{layout::Addr, reason::Reason};
+use ebpf_common::reason::Reason;
 
 use crate::{
     csum,
     header::{Icmp, Ipv4, Ipv6},
-    parse::{Family, Kind, Packet},
+    parse::{Family, Kind, Packet, Tuple},
     skb::{ChecksumScope, Skb, UDP_CHECKSUM, copy_address},
 };
-
-/// Addresses and ports; for ICMP echo the identifier stands in `sport_be` (request) or `dport_be` (reply).
-#[derive(Clone, Copy)]
-#[repr(C)]
-pub(crate) struct Tuple {
-    pub(crate) src: Addr,
-    pub(crate) dst: Addr,
-    pub(crate) sport_be: u16,
-    pub(crate) dport_be: u16,
-}
 
 /// Rewrites the packet, whose IP header is at `l2`, to `packet.to`.
 #[inline(always)]

@@ -13,7 +13,7 @@ use crate::{
     error, flow, fragment,
     header::TCP_LEN,
     log, maps,
-    parse::{Family, Kind, Packet, Part},
+    parse::{self, Family, Kind, Packet, Part},
     skb::Skb,
     traffic, translate, vip,
 };
@@ -24,7 +24,7 @@ const TUNNEL: u32 = 0;
 /// Handles one packet without Ethernet header; returns the TC action that forwards it.
 #[inline(always)]
 pub(crate) fn from_tunnel(skb: &mut Skb) -> Result<i32, Reason> {
-    let packet = maps::scratch()?;
+    let packet = parse::scratch()?;
     packet.begin();
     let config = maps::config()?;
     let family = Family::of_packet(skb)?;

@@ -499,7 +499,7 @@ fn displaces(table: Table, key: &FlowKey, reverse: &Flow) -> bool {
     }
 }
 
-/// The same in `FLOWS`.
+/// Takes over a reverse entry in `FLOWS`, by the rule of [`displaces`].
 #[inline(never)]
 fn take_over(key: &FlowKey, reverse: &Flow) -> bool {
     let is_free = |owner: Entry| is_ours(owner.flow(), reverse) || flow::is_over(owner.flags());

@@ -242,7 +242,7 @@ pub struct Queue {
     pub load: u32,
     /// `closest` and `greenest` prefer other backends from so many waiting calls, in [`LIMIT_UNIT`]; 0 is no limit.
     pub limit: u32,
-    /// The same for every policy but `sticky`. It overrides `limit`.
+    /// A limit of waiting calls that every policy but `sticky` heeds. It overrides `limit`.
     pub trial: u32,
     /// The share that it turns away of the flows that their policy gave to another backend, in [`LIMIT_UNIT`].
     pub declines: u32,

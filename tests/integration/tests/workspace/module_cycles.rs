@@ -142,7 +142,9 @@ fn top_level_modules_import_each_other_in_no_cycle() {
     let dirs = packages.map(|it| it.manifest_path.with_file_name(""));
     let product =
         dirs.filter(|it| !it.starts_with(root.join("tests")) && *it != root.join("xtask"));
+    // The kernel programs are a workspace of their own.
     let found: BTreeMap<_, _> = product
+        .chain([root.join("ebpf")])
         .map(|dir| (dir.clone(), cycles(graph(&crate_in(dir.as_std_path())))))
         .filter(|(_, cycles)| !cycles.is_empty())
         .collect();
