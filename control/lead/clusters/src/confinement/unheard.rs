@@ -59,7 +59,8 @@ pub(super) fn complete(
 
 /// Only an agent that has seen the node's certificate can tell. A revoked agent may have made the key up.
 ///
-/// Every join revokes its predecessors. A node that was ready well after a revocation is not meant by it.
+/// Every join revokes its predecessors, but does not mean a node that has been ready since. An admin's revocation by name
+/// removes the key from the Knowledge Base at once.
 fn may_be_revoked(base: &KnowledgeBase, cluster: &Name, node: &str) -> bool {
     let (Some(mesh), Some(known)) = (base.meta().mesh(), base.clusters().get(cluster)) else {
         return true;
@@ -69,9 +70,7 @@ fn may_be_revoked(base: &KnowledgeBase, cluster: &Name, node: &str) -> bool {
         .get(node)
         .and_then(|it| it.not_ready_since_ms)
         .unwrap_or(base.meta().log_time_ms());
-    // Nodes count as ready for a lease after their agent has fallen silent.
-    let is_recent =
-        |revoked_ms: &u64| revoked_ms.saturating_add(2 * mesh.lease_ms) >= ready_until_ms;
+    let is_later = |revoked_ms: &u64| *revoked_ms >= ready_until_ms;
     let (cluster, node) = (cluster.to_string(), node.to_owned());
     // A take-over revokes an agent that has only failed.
     let agent = known.successor.is_none().then(|| Role::Agent {
@@ -83,7 +82,7 @@ fn may_be_revoked(base: &KnowledgeBase, cluster: &Name, node: &str) -> bool {
         .any(|role| {
             let mesh = mesh.name.clone();
             let (holder, security) = (Identity { mesh, role }.holder(), base.access().security());
-            security.holders.get(&holder).is_some_and(is_recent)
+            security.holders.get(&holder).is_some_and(is_later)
                 || security.certificates.values().any(|it| *it == holder)
         })
 }
@@ -137,7 +136,7 @@ mod tests {
             let holder = format!("weft://{}/{holder}", base.meta().mesh().unwrap().name);
             base.raw().security.holders = Arc::new([(holder, base.meta().log_time_ms())].into());
             assert_eq!(completed(&base, true), NodeReport::default());
-            *base.raw().log_time_ms += 3_600_000;
+            *base.raw().log_time_ms += 1;
             assert_eq!(completed(&base, true), node, "it has been ready since");
         }
     }
