@@ -3,10 +3,11 @@
 use std::sync::{Arc, atomic::Ordering};
 
 use axum::{
-    Extension, Router,
+    Extension, RequestExt, Router,
     body::Bytes,
-    extract::{DefaultBodyLimit, Request, State},
+    extract::{DefaultBodyLimit, FromRequest, Request, State},
     http::{StatusCode, request::Parts},
+    response::{IntoResponse, Response},
     routing::post,
 };
 use control_model::{
@@ -86,10 +87,24 @@ fn is_member(lead: &Lead, identity: &Identity) -> bool {
     members.any(|member| is_named(identity, &member.name))
 }
 
-fn admit_member(lead: &Lead, identity: &Identity) -> Result<(), (StatusCode, String)> {
-    match is_member(lead, identity) {
-        true => Ok(()),
-        false => Err(stranger(identity)),
+/// The body of a request that only a member of the Raft group may send.
+struct FromMember(Arc<Lead>, Bytes);
+
+impl FromRequest<Arc<Lead>> for FromMember {
+    type Rejection = Response;
+
+    async fn from_request(mut request: Request, lead: &Arc<Lead>) -> Result<Self, Response> {
+        let Extension(identity) = request
+            .extract_parts::<Extension<Identity>>()
+            .await
+            .map_err(IntoResponse::into_response)?;
+        let body = Bytes::from_request(request, lead)
+            .await
+            .map_err(IntoResponse::into_response)?;
+        match is_member(lead, &identity) {
+            true => Ok(Self(lead.clone(), body)),
+            false => Err(stranger(&identity).into_response()),
+        }
     }
 }
 
@@ -152,12 +167,7 @@ async fn about(State(lead): State<Arc<Lead>>) -> Reply {
     write(&lead.about())
 }
 
-async fn hear_grounds(
-    State(lead): State<Arc<Lead>>,
-    Extension(identity): Extension<Identity>,
-    body: Bytes,
-) -> Reply {
-    admit_member(&lead, &identity)?;
+async fn hear_grounds(FromMember(lead, body): FromMember) -> Reply {
     let entry: Entry = read(&body)?;
     write(&lead.grounds.hear(entry, lead.clock.now_ms()).await)
 }
@@ -166,32 +176,17 @@ async fn find_grounds(State(lead): State<Arc<Lead>>, body: Bytes) -> Reply {
     write(&lead.grounds.find(read(&body)?).await)
 }
 
-async fn poll_rendezvous(
-    State(lead): State<Arc<Lead>>,
-    Extension(identity): Extension<Identity>,
-    body: Bytes,
-) -> Reply {
-    admit_member(&lead, &identity)?;
+async fn poll_rendezvous(FromMember(lead, body): FromMember) -> Reply {
     write(&lead.poll_rendezvous(read(&body)?).await)
 }
 
-async fn announce(
-    State(lead): State<Arc<Lead>>,
-    Extension(identity): Extension<Identity>,
-    body: Bytes,
-) -> Reply {
-    admit_member(&lead, &identity)?;
+async fn announce(FromMember(lead, body): FromMember) -> Reply {
     let (name, addresses) = read(&body)?;
     lead.note_relay(name, addresses);
     write(&())
 }
 
-async fn hear_usage(
-    State(lead): State<Arc<Lead>>,
-    Extension(identity): Extension<Identity>,
-    body: Bytes,
-) -> Reply {
-    admit_member(&lead, &identity)?;
+async fn hear_usage(FromMember(lead, body): FromMember) -> Reply {
     let reports: Vec<(Name, Usage)> = read(&body)?;
     // A deposed leader would pass them on, perhaps in a circle.
     if lead.leads() {
@@ -202,49 +197,24 @@ async fn hear_usage(
     write(&())
 }
 
-async fn live(
-    State(lead): State<Arc<Lead>>,
-    Extension(identity): Extension<Identity>,
-    body: Bytes,
-) -> Reply {
-    admit_member(&lead, &identity)?;
+async fn live(FromMember(lead, body): FromMember) -> Reply {
     let app: Option<AppName> = read(&body)?;
     write(&lead.usage.live(app.as_ref()))
 }
 
-async fn report(
-    State(lead): State<Arc<Lead>>,
-    Extension(identity): Extension<Identity>,
-    body: Bytes,
-) -> Reply {
-    admit_member(&lead, &identity)?;
+async fn report(FromMember(lead, body): FromMember) -> Reply {
     write(&lead.own_report(read(&body)?).await)
 }
 
-async fn series(
-    State(lead): State<Arc<Lead>>,
-    Extension(identity): Extension<Identity>,
-    body: Bytes,
-) -> Reply {
-    admit_member(&lead, &identity)?;
+async fn series(FromMember(lead, body): FromMember) -> Reply {
     write(&lead.own_series(read(&body)?).await)
 }
 
-async fn traffic(
-    State(lead): State<Arc<Lead>>,
-    Extension(identity): Extension<Identity>,
-    body: Bytes,
-) -> Reply {
-    admit_member(&lead, &identity)?;
+async fn traffic(FromMember(lead, body): FromMember) -> Reply {
     write(&lead.usage.traffic(&read(&body)?))
 }
 
-async fn records(
-    State(lead): State<Arc<Lead>>,
-    Extension(identity): Extension<Identity>,
-    body: Bytes,
-) -> Reply {
-    admit_member(&lead, &identity)?;
+async fn records(FromMember(lead, body): FromMember) -> Reply {
     let have: usage::Have = read(&body)?;
     write(&lead.usage.missing(&have))
 }
