@@ -16,11 +16,13 @@ use control_model::{
     assignment::{Assignment, Want},
     facts::ClusterFacts,
     fake_cluster::{Cluster, Node, Schedule},
+    feature::LEVEL,
     goal::{self, Tier},
     name::{Atom, InstanceId, Name, ServiceName, Slot},
     placement::{Load, Measurements, Reservation},
     report::{NodeWait, Phase, Report},
     table::BindingState,
+    volume::VolumeReport,
 };
 use control_state::{
     assignment,
@@ -234,6 +236,17 @@ impl World {
         world
     }
 
+    /// The mesh of [`World::new`] at a feature level.
+    pub fn at_level(level: u32) -> Self {
+        let mut world = Self::new();
+        world.one(Command::RaiseLevel { level }).unwrap();
+        world
+    }
+
+    pub fn newest() -> Self {
+        Self::at_level(LEVEL)
+    }
+
     pub fn empty() -> Self {
         let mut world = Self {
             kb: KnowledgeBase::default(),
@@ -315,6 +328,47 @@ impl World {
     pub fn apply(&mut self, yaml: &str) -> Outcome {
         let application = goal::parse(yaml).unwrap().remove(0);
         self.one(Command::Apply(application.into()))
+    }
+
+    /// Applies a goal, and waits until nothing is planned.
+    #[track_caller]
+    pub fn deploy(&mut self, yaml: &str) {
+        self.apply(yaml).unwrap();
+        self.settle();
+    }
+
+    pub fn restart(&mut self, name: &str) {
+        let service = service(name);
+        self.one(Command::Restart { service }).unwrap();
+    }
+
+    pub fn scale(&mut self, name: &str, replicas: u32) {
+        let service = service(name);
+        self.one(Command::Scale { service, replicas }).unwrap();
+    }
+
+    pub fn drain(&mut self, cluster: &str) {
+        let cluster = name(cluster);
+        self.one(Command::DrainCluster { cluster }).unwrap();
+    }
+
+    /// Logs a report in the session of the cluster's agent.
+    pub fn report_as(&mut self, cluster: &str, report: Report) {
+        let command = Command::Report {
+            cluster: name(cluster),
+            session: self.agent(cluster).session,
+            report: Box::new(report),
+        };
+        self.one(command).unwrap();
+    }
+
+    pub fn report_volumes(&mut self, cluster: &str, volumes: Vec<VolumeReport>) {
+        let command = Command::ReportVolumes {
+            cluster: name(cluster),
+            session: self.agent(cluster).session,
+            volumes,
+        };
+        self.one(command).unwrap();
     }
 
     /// Registers a cluster, and accepts its agent's facts as an admin would.
@@ -665,6 +719,12 @@ impl World {
                 );
             }
         }
+    }
+
+    /// The epoch and the live binding of a slot that must have one.
+    #[track_caller]
+    pub fn live(&self, slot: &Slot) -> (u64, &Binding) {
+        self.kb.bindings().live(slot).unwrap()
     }
 
     /// The ready backends of a service as the client's node sees them: cluster by cluster.

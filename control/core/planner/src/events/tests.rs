@@ -25,12 +25,7 @@ fn observe(log: &mut EventLog, world: &World, reports: &Reports) -> Vec<String> 
 fn crashed(world: &World, cluster: &str, restarts: u64) -> Reports {
     let mut reports = Reports::idle();
     reports.of(cluster).stats.0.push(InstanceStats {
-        epoch: world
-            .kb
-            .bindings()
-            .live(&of_shop("front").slot(0))
-            .unwrap()
-            .0,
+        epoch: world.live(&of_shop("front").slot(0)).0,
         memory_bytes: None,
         restarts,
         last_exit: Some(LastExit {

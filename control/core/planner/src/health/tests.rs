@@ -40,9 +40,7 @@ fn goal(fields: &str) -> String {
 impl Mesh {
     /// With instances that have just become ready.
     fn of(fields: &str) -> Self {
-        let mut world = World::new();
-        let level = control_model::feature::LEVEL;
-        world.one(Command::RaiseLevel { level }).unwrap();
+        let mut world = World::newest();
         world.apply(&goal(fields)).unwrap();
         for _ in 0..8 {
             world.step();
@@ -304,7 +302,7 @@ fn failed_calls_are_folded_under_the_instance_that_is_missing() {
 #[test]
 fn a_denied_write_is_a_warning_that_holds_up_no_rollout() {
     let mut mesh = Mesh::of(PROBE);
-    let (epoch, live) = mesh.world.kb.bindings().live(&slot(SLOT)).unwrap();
+    let (epoch, live) = mesh.world.live(&slot(SLOT));
     let mut denied = live.clone();
     let reason = format!("{}: no label", control_model::report::WRITE_DENIED);
     denied.reason = (&*reason).into();
@@ -350,7 +348,7 @@ fn a_repeated_move_and_one_that_would_only_stop_the_slot_have_arrived() {
         let mut world = Mesh::of(fields).world;
         world.run(15);
         let (slot, now_ms) = (slot(SLOT), world.now_ms);
-        let from = world.kb.bindings().live(&slot).unwrap().1.cluster.clone();
+        let from = world.live(&slot).1.cluster.clone();
         let to = name(if from.as_str() == "fog" {
             "cloud"
         } else {

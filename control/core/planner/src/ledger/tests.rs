@@ -165,10 +165,7 @@ fn only_an_optimising_move_sets_the_two_accounts_apart() {
     let (slot, cluster) = (of_shop("store").slot(0), name("cloud"));
     world.one(Command::DrainCluster { cluster }).unwrap();
     world.run(40);
-    assert_eq!(
-        world.kb.bindings().live(&slot).unwrap().1.cluster,
-        name("fog")
-    );
+    assert_eq!(world.live(&slot).1.cluster, name("fog"));
     let mut origins = Origins::default();
     let mut surcharge = |kb: &KnowledgeBase| {
         let account = rates(&Inventory::of(kb, 0), &Loads::default(), &mut origins);

@@ -17,8 +17,7 @@ use crate::{explain::explain, plan::plan, world::World};
 #[test]
 fn a_decision_says_what_every_other_cluster_would_have_cost() {
     let mut world = World::new();
-    world.apply(SHOP).unwrap();
-    world.settle();
+    world.deploy(SHOP);
     let service = &world.kb.applications().services()[&service("default/shop/front")];
     insta::assert_yaml_snapshot!(service.decisions[&0]);
 }
@@ -27,10 +26,7 @@ fn a_decision_says_what_every_other_cluster_would_have_cost() {
 fn a_region_matches_in_any_case() {
     let mut world = World::new();
     let constrained = "command: [stock]\n      constraints: { residency: [DE] }";
-    world
-        .apply(&SHOP.replace("command: [stock]", constrained))
-        .unwrap();
-    world.settle();
+    world.deploy(&SHOP.replace("command: [stock]", constrained));
     assert_eq!(world.kb.clusters()[&name("cloud")].facts.region, "de");
     *world.kb.raw().level = control_model::feature::LEVEL;
     let view = View::new(&world.kb, world.now_ms);
@@ -51,8 +47,7 @@ fn every_hard_constraint_is_refused_by_name_and_numbers() {
       constraints: { tier: [fog, edge], residency: [fr], labels: { disk: ssd } }",
     );
     let needy = needy.replace("rate: 10 }", "rate: 10, maxLatency: 5ms }");
-    world.apply(&needy).unwrap();
-    world.settle();
+    world.deploy(&needy);
     world.lose("fog");
     let view = View::new(&world.kb, world.now_ms + 45_000);
     let store = slot("default/shop/store#0");
@@ -89,8 +84,7 @@ fn a_latency_limit_draws_a_service_to_its_caller() {
         "to: front, rate: 200",
         "to: front, rate: 200, maxLatency: 20ms",
     );
-    world.apply(&near).unwrap();
-    world.settle();
+    world.deploy(&near);
     // The cloud is 40 ms away, the fog 10.
     assert_eq!(world.backends("default/shop/front"), ["fog"]);
     let explained = explain(&world.kb, &service("default/shop/front"), world.now_ms);
@@ -105,14 +99,12 @@ fn a_latency_limit_draws_a_service_to_its_caller() {
 #[test]
 fn a_tightened_limit_moves_what_no_longer_meets_it() {
     let mut world = World::new();
-    world.apply(SHOP).unwrap();
-    world.settle();
+    world.deploy(SHOP);
     let near = SHOP.replace(
         "to: front, rate: 200",
         "to: front, rate: 200, maxLatency: 5ms",
     );
-    world.apply(&near).unwrap();
-    world.settle();
+    world.deploy(&near);
     assert_eq!(world.backends("default/shop/front"), ["edge"]);
     let moved = &world.kb.bindings().migrations()[&slot("default/shop/front#0")];
     assert_eq!(
@@ -134,8 +126,7 @@ fn users_draw_a_service_to_where_they_enter() {
             "from: front, to: stock, rate: 200",
             "from: front, to: stock, rate: 1",
         );
-    world.apply(&users).unwrap();
-    world.settle();
+    world.deploy(&users);
     assert_eq!(world.backends("default/shop/stock"), ["fog"]);
 }
 
@@ -149,8 +140,7 @@ fn each_weight_draws_to_where_it_is_served_best() {
         world.join("cheap", facts(Tier::Cloud, 10_000));
         world.join("edge", facts(Tier::Edge, 90_000));
         world.run(2);
-        world.apply(&SHOP.replace("{ cost: 1 }", weights)).unwrap();
-        world.settle();
+        world.deploy(&SHOP.replace("{ cost: 1 }", weights));
         world.backends("default/shop/front").remove(0)
     };
     assert_eq!(place("{ energy: 1 }"), "green");
@@ -300,8 +290,7 @@ fn of_many_clusters_that_lost_those_are_named_that_came_next() {
             world.join(&cluster, facts(Tier::Edge, 20_000 + 1_000 * number));
         }
         world.run(1);
-        world.apply(SHOP).unwrap();
-        world.settle();
+        world.deploy(SHOP);
         let services = world.kb.applications().services();
         services[&service("default/shop/front")].decisions[&0]
             .others
@@ -316,8 +305,7 @@ fn of_many_clusters_that_lost_those_are_named_that_came_next() {
 #[test]
 fn grounds_change_with_the_clusters_and_not_with_time() {
     let mut world = World::new();
-    world.apply(SHOP).unwrap();
-    world.settle();
+    world.deploy(SHOP);
     let then = capture(&world.kb, world.now_ms);
     world.step();
     assert_eq!(capture(&world.kb, world.now_ms), then);

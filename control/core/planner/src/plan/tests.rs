@@ -62,23 +62,14 @@ const A: &str = "default/app/a";
 
 /// A mesh in which [`single`] runs.
 fn running(fields: &str) -> World {
-    let mut world = newest();
-    world.apply(&single(fields)).unwrap();
-    world.settle();
+    let mut world = World::newest();
+    world.deploy(&single(fields));
     world
 }
 
-/// Three clusters at the highest feature level.
-fn newest() -> World {
-    let mut world = World::new();
-    let level = control_model::feature::LEVEL;
-    world.one(Command::RaiseLevel { level }).unwrap();
-    world
-}
-
-/// The clusters of [`newest`] on joined hosts, with a registry that has `web:1` and `web:2`.
+/// The clusters of [`World::newest`] on joined hosts, with a registry that has `web:1` and `web:2`.
 fn on_workers() -> World {
-    let mut world = newest();
+    let mut world = World::newest();
     world.use_workers();
     world.registry.push("web:1", '1', &["amd64", "arm64"]);
     world.registry.push("web:2", '2', &["amd64", "arm64"]);
@@ -87,8 +78,7 @@ fn on_workers() -> World {
 
 /// Applies [`single`] and waits until nothing is planned.
 fn deploy(world: &mut World, fields: &str) {
-    world.apply(&single(fields)).unwrap();
-    world.settle();
+    world.deploy(&single(fields));
 }
 
 /// The reasons of a verdict, as users see them; empty if the cluster is eligible.
@@ -175,13 +165,13 @@ fn an_instance_that_is_unready_for_too_long_is_replaced_although_its_application
 fn one_writer_on_a_node_that_is_away_is_replaced_once_it_is_fenced() {
     let mut world = shop();
     let store = slot("default/shop/store#0");
-    let (epoch, binding) = world.kb.bindings().live(&store).unwrap();
+    let (epoch, binding) = world.live(&store);
     let node = binding.node.to_string();
     let cloud = world.agent("cloud");
     cloud.cluster.node(&node).alive = false;
     let mut steps = 0;
     // No further, because nobody here ends what runs on a node that is away.
-    while world.kb.bindings().live(&store).unwrap().0 == epoch {
+    while world.live(&store).0 == epoch {
         world.step();
         steps += 1;
         assert!(steps < 30);
@@ -196,23 +186,19 @@ fn a_slot_that_a_cluster_refuses_is_bound_elsewhere_until_the_next_generation() 
         .agent("cloud")
         .refuses
         .insert("default/shop/front".to_owned());
-    world.apply(SHOP).unwrap();
-    world.settle();
+    world.deploy(SHOP);
     assert_eq!(world.backends("default/shop/front"), ["fog"]);
     let explained = explain::explain(&world.kb, &service("default/shop/front"), world.now_ms);
     let reason = vec!["refused here: no such program".to_owned()];
     assert_eq!(explained[0].now[&name("cloud")], Verdict::Refused(reason));
     world.agent("cloud").refuses.clear();
-    world
-        .apply(&SHOP.replace("rate: 10 ", "rate: 11 "))
-        .unwrap();
-    world.settle();
+    world.deploy(&SHOP.replace("rate: 10 ", "rate: 11 "));
     assert_eq!(world.backends("default/shop/front"), ["cloud"]);
 }
 
 #[test]
 fn the_only_cluster_for_a_service_is_tried_again_after_it_refused_and_less_and_less_often() {
-    let mut world = newest();
+    let mut world = World::newest();
     let client = "default/shop/client".to_owned();
     world.agent("edge").refuses.insert(client.clone());
     // There is room for one of them on a node, and not for another.
@@ -299,10 +285,7 @@ fn one_writer_that_does_not_answer_is_stopped_and_then_bound_elsewhere() {
 #[test]
 fn a_slot_that_cannot_be_placed_is_pending_with_reasons_and_the_rest_runs() {
     let mut world = World::new();
-    world
-        .apply(&SHOP.replace("cpu: 250m", "cpu: 5, gpu: 1"))
-        .unwrap();
-    world.settle();
+    world.deploy(&SHOP.replace("cpu: 250m", "cpu: 5, gpu: 1"));
     assert_eq!(world.backends("default/shop/front"), ["cloud"]);
     assert_eq!(world.backends("default/shop/store"), Vec::<String>::new());
     let explained = explain::explain(&world.kb, &service("default/shop/store"), world.now_ms);
@@ -313,8 +296,7 @@ fn a_slot_that_cannot_be_placed_is_pending_with_reasons_and_the_rest_runs() {
 fn scaling_down_drains_and_then_stops() {
     let mut world = World::new();
     let two = SHOP.replacen("command: [front]", "command: [front]\n      replicas: 2", 1);
-    world.apply(&two).unwrap();
-    world.settle();
+    world.deploy(&two);
     assert_eq!(world.backends("default/shop/front").len(), 2);
     world.flows = 1;
     world.apply(SHOP).unwrap();
@@ -335,8 +317,7 @@ fn scaling_down_waits_for_callers_that_have_not_heard_of_it() {
 
     let mut world = World::new();
     let two = SHOP.replacen("command: [front]", "command: [front]\n      replicas: 2", 1);
-    world.apply(&two).unwrap();
-    world.settle();
+    world.deploy(&two);
     world.flows = 1;
     world.apply(SHOP).unwrap();
     let deadline_ms = world.now_ms + DRAIN_MS;
@@ -368,20 +349,14 @@ fn a_deleted_application_leaves_nothing_behind() {
         Err(Refusal::UnknownApplication(_))
     ));
     // The old addresses rest; check_vips has seen each.
-    world.apply(SHOP).unwrap();
-    world.settle();
+    world.deploy(SHOP);
     assert_eq!(world.backends("default/shop/front"), ["cloud"]);
 }
 
 #[test]
 fn a_new_version_takes_over_where_the_old_one_runs() {
     let mut world = shop();
-    let before = world
-        .kb
-        .bindings()
-        .live(&slot("default/shop/front#0"))
-        .unwrap()
-        .0;
+    let before = world.live(&slot("default/shop/front#0")).0;
     world
         .apply(&SHOP.replace("[front]", "[front, --new]"))
         .unwrap();
@@ -389,24 +364,13 @@ fn a_new_version_takes_over_where_the_old_one_runs() {
         world.step();
         assert_eq!(world.backends("default/shop/front").len(), 1);
     }
-    let (epoch, binding) = world
-        .kb
-        .bindings()
-        .live(&slot("default/shop/front#0"))
-        .unwrap();
+    let (epoch, binding) = world.live(&slot("default/shop/front#0"));
     assert!(epoch > before);
     assert_eq!(binding.cluster, name("cloud"));
     assert_eq!(binding.template.command, ["front", "--new"]);
     // The one writer too, but it stops first: World checks that there are never two.
-    world
-        .apply(&SHOP.replace("[store]", "[store, --new]"))
-        .unwrap();
-    world.settle();
-    let (_, binding) = world
-        .kb
-        .bindings()
-        .live(&slot("default/shop/store#0"))
-        .unwrap();
+    world.deploy(&SHOP.replace("[store]", "[store, --new]"));
+    let (_, binding) = world.live(&slot("default/shop/store#0"));
     assert_eq!(binding.template.command, ["store", "--new"]);
 }
 
@@ -455,18 +419,9 @@ fn a_slot_that_is_ready_nowhere_visits_each_cluster_once_and_not_in_turns() {
         world.agent(cluster).mute.insert(front);
     }
     world.run(60);
-    let epoch = world
-        .kb
-        .bindings()
-        .live(&slot("default/shop/front#0"))
-        .unwrap()
-        .0;
+    let epoch = world.live(&slot("default/shop/front#0")).0;
     world.run(200);
-    let (after, binding) = world
-        .kb
-        .bindings()
-        .live(&slot("default/shop/front#0"))
-        .unwrap();
+    let (after, binding) = world.live(&slot("default/shop/front#0"));
     assert_eq!(
         after, epoch,
         "it stays, and is restarted, where it was tried last"

@@ -82,10 +82,8 @@ impl Edge {
 }
 
 fn running(goal: &str) -> World {
-    let mut world = World::new();
-    world.one(Command::RaiseLevel { level: 12 }).unwrap();
-    world.apply(goal).unwrap();
-    world.settle();
+    let mut world = World::at_level(12);
+    world.deploy(goal);
     world
 }
 
@@ -296,14 +294,10 @@ fn a_failed_probe_closes_connections_on_request_with_or_without_the_leads() {
 fn the_node_of_a_terminating_pod_keeps_its_links_from_level_12() {
     let both = "[{ from: client, to: web }, { from: web, to: client }]";
     for (level, is_kept) in [(11, false), (12, true)] {
-        let mut world = World::new();
-        world.one(Command::RaiseLevel { level }).unwrap();
+        let mut world = World::at_level(level);
         let goal = GOAL.replace("[{ from: client, to: web }]", both);
         let port = "command: [client], ports: [{ name: http, port: 80, targetPort: 8080 }],";
-        world
-            .apply(&goal.replace("command: [client],", port))
-            .unwrap();
-        world.settle();
+        world.deploy(&goal.replace("command: [client],", port));
         let (report, pod) = evict(&mut world);
         log(&mut world, &report);
         let table = project(&world.kb, &name("edge"), &pod.node).unwrap();
@@ -344,10 +338,7 @@ fn only_the_copy_that_the_table_chose_takes_traffic_whichever_assignments_came_l
     let mut steps = Vec::new();
     for _ in 0..20 {
         world.run(1);
-        steps.push((
-            Edge::of(&world),
-            world.kb.bindings().live(&service(WEB).slot(0)).unwrap().0,
-        ));
+        steps.push((Edge::of(&world), world.live(&service(WEB).slot(0)).0));
     }
     // Both copies run and are ready.
     steps.retain(|(edge, _)| edge.state.instances.len() == 3);
@@ -535,8 +526,7 @@ fn a_name_over_several_services_follows_their_instances_without_the_leads() {
         "  links: [{ from: client, to: web }]",
         "    - { name: any, backends: [web] }\n  links: [{ from: client, to: any }]",
     );
-    world.apply(&goal).unwrap();
-    world.settle();
+    world.deploy(&goal);
     let mut edge = Edge::of(&world);
     assert_eq!(edge.amended(), edge.tables);
     let state = |edge: &mut Edge| edge.backends("default/site/any")[0].state;

@@ -217,7 +217,7 @@ fn a_decision_from_another_session_generation_or_epoch_is_refused() {
     let again = refusal(&mut world, bind.clone());
     assert!(matches!(again, Refusal::StaleEpoch { .. }), "{again}");
     world.run(2);
-    let (epoch, _) = world.kb.bindings().live(&bind.slot).unwrap();
+    let (epoch, _) = world.live(&bind.slot);
     let serving = refusal(
         &mut world,
         Bind {
@@ -551,30 +551,14 @@ fn a_node_that_is_gone_for_good_gives_its_blocks_back_and_its_number_never_retur
 #[test]
 fn a_copy_that_was_ended_while_nobody_looked_is_stopped() {
     let mut world = settled(World::new(), SHOP);
-    let old = world
-        .kb
-        .bindings()
-        .live(&slot("default/shop/front#0"))
-        .unwrap()
-        .0;
-    world
-        .apply(&SHOP.replace("[front]", "[front, -v]"))
-        .unwrap();
-    world.settle();
+    let old = world.live(&slot("default/shop/front#0")).0;
+    world.deploy(&SHOP.replace("[front]", "[front, -v]"));
     let report = InstanceReport::new(slot("default/shop/front#0").at(old), "n1", Phase::Ready, "");
     let report = Report {
         nodes: BTreeMap::new(),
         instances: vec![report],
     };
-    let session = world.agent("fog").session;
-    let cluster = name("fog");
-    world
-        .one(Command::Report {
-            cluster,
-            session,
-            report: Box::new(report),
-        })
-        .unwrap();
+    world.report_as("fog", report);
     assert_eq!(world.kb.bindings().owed_stops()[&name("fog")].len(), 1);
 }
 

@@ -169,8 +169,7 @@ fn a_caller_in_a_cluster_without_ipv4_is_told_ipv6() {
     for agent in world.agents.values_mut() {
         agent.by4.insert("default/shop/front".to_owned());
     }
-    world.apply(SHOP).unwrap();
-    world.settle();
+    world.deploy(SHOP);
     world.agent("edge").facts.prefixes =
         vec![world.kb.meta().mesh().unwrap().prefix4.unwrap().into()];
     world.register("edge");

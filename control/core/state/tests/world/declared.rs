@@ -290,9 +290,8 @@ fn a_policy_binds_only_the_pods_of_its_own_cluster() {
 #[test]
 fn the_policy_of_an_instance_also_holds_behind_a_name_over_several_services() {
     let mut world = world();
-    world
-        .apply(
-            "
+    world.deploy(
+        "
 apiVersion: weft.dev/v1alpha1
 kind: MeshApplication
 metadata: { name: site, namespace: shop }
@@ -302,9 +301,7 @@ spec:
     - { name: web, command: [web], ports: [{ name: http, port: 80 }], constraints: { tier: [fog] } }
     - { name: any, backends: [web] }
 ",
-        )
-        .unwrap();
-    world.settle();
+    );
     attach(&mut world, "shop", &["n2"]);
     let deny = netmanager_table::ingress::Ingress::of([(None, vec![[].into()])].into_iter());
     for (cluster, ingress, count) in [

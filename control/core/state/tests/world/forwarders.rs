@@ -40,9 +40,7 @@ fn a_forwarder_takes_a_new_target_and_its_rollback_unless_its_node_or_the_leads_
         (LEVEL, "0.5.0", false),
         (15, "0.6.0", false),
     ] {
-        let mut world = World::new();
-        world.one(Command::RaiseLevel { level }).unwrap();
-        let mut world = settled(world, &goal("a.example"));
+        let mut world = settled(World::at_level(level), &goal("a.example"));
         for node in ["edge/n1", "edge/n2"] {
             release.clone_into(&mut world.machine(node).report.version);
         }
@@ -71,8 +69,7 @@ fn an_unready_forwarder_gets_calls_unless_its_callers_have_another_way() {
         (format!(", fallback: other }}, {other}]"), false),
         (format!(" }}, {other}, {group}]"), false),
     ] {
-        let mut world = World::new();
-        world.one(Command::RaiseLevel { level: LEVEL }).unwrap();
+        let world = World::newest();
         let text = goal("a.example").replace("edge } }]", &format!("edge }}{ending}"));
         let mut world = settled(world, &text);
         let publishes = |world: &World| {
@@ -84,12 +81,7 @@ fn an_unready_forwarder_gets_calls_unless_its_callers_have_another_way() {
         for instance in &mut report.instances {
             instance.phase = control_model::report::Phase::NotReady;
         }
-        let command = Command::Report {
-            cluster: name("edge"),
-            session: world.agent("edge").session,
-            report: Box::new(report),
-        };
-        world.one(command).unwrap();
+        world.report_as("edge", report);
         assert_eq!(publishes(&world), gets_calls, "{ending}");
         assert!(!has_ready_backend(&world.kb, &service("default/site/db")));
     }

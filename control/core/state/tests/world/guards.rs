@@ -38,8 +38,7 @@ fn secret_goal(more: &str) -> String {
 }
 
 fn current() -> World {
-    let mut world = World::new();
-    world.one(Command::RaiseLevel { level: LEVEL }).unwrap();
+    let mut world = World::newest();
     world.run(2);
     world
 }
@@ -55,7 +54,7 @@ fn with_secret() -> World {
     world
 }
 
-fn state(world: &mut World, cluster: &str, set: &str, unset: &[Fact]) -> Outcome {
+pub(crate) fn state(world: &mut World, cluster: &str, set: &str, unset: &[Fact]) -> Outcome {
     world.one(Command::StateFacts(Box::new(Statement {
         cluster: name(cluster),
         set: serde_json::from_str::<StatedFacts>(set).unwrap(),
@@ -118,7 +117,7 @@ fn an_agent_that_accepts_less_keeps_what_runs_and_gets_no_secret_for_a_start() {
     world.register("cloud");
     world.settle();
     assert_eq!(holders(&world), ["cloud"]);
-    let mut unstarted = world.kb.bindings().live(&slot(DB)).unwrap().1.clone();
+    let mut unstarted = world.live(&slot(DB)).1.clone();
     unstarted.node = Default::default();
     assert!(!exposure::may_deliver(
         &world.kb,
@@ -245,14 +244,7 @@ fn a_restore_keeps_statements_and_adopts_no_instance_against_them() {
         Phase::Ready,
         "",
     ));
-    let report = Box::new(report);
-    world
-        .one(Command::Report {
-            cluster,
-            session,
-            report,
-        })
-        .unwrap();
+    world.report_as("edge", report);
     assert_eq!(runs(&world, &name("edge")), []);
 }
 

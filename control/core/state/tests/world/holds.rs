@@ -1,6 +1,5 @@
 //! The flags that tell nodes to hold new connections, and to eject no backend.
 
-use control_model::feature::LEVEL;
 use control_planner::world::World;
 use control_state::{
     command::Command,
@@ -27,12 +26,6 @@ spec:
     - {{ name: group, backends: [web], ports: [{{ name: p, port: 80 }}] }}
   grants: [{{ toHostsOf: edge }}]"
     )
-}
-
-fn newest() -> World {
-    let mut world = World::new();
-    world.one(Command::RaiseLevel { level: LEVEL }).unwrap();
-    world
 }
 
 fn entry(world: &World, service: &str) -> Service {
@@ -76,11 +69,11 @@ fn nodes_hold_from_a_planned_stop_until_the_successor_is_ready() {
         ("maxSurge: 0", drain),
         ("volumes: [{ name: data, mountPath: /data }]", restart()),
     ] {
-        let mut world = settled(newest(), &goal(fields));
+        let mut world = settled(World::newest(), &goal(fields));
         for cluster in ["cloud", "fog"] {
             world.agent(cluster).loads.insert(WEB.to_owned());
         }
-        let first = world.kb.bindings().live(&service(WEB).slot(0)).unwrap().0;
+        let first = world.live(&service(WEB).slot(0)).0;
         world.agent("cloud").loaded.insert((WEB.to_owned(), first));
         world.one(command).unwrap();
         assert_eq!(watch(&mut world, 6), (6, 6), "{fields}");
@@ -93,7 +86,7 @@ fn nodes_hold_from_a_planned_stop_until_the_successor_is_ready() {
 
 #[test]
 fn a_hold_lasts_through_a_failed_update_and_its_undoing() {
-    let mut world = settled(newest(), &goal("writers: one"));
+    let mut world = settled(World::newest(), &goal("writers: one"));
     let broken = goal("writers: one").replace("command: [web]", "command: [crash]");
     world.apply(&broken).unwrap();
     let (gaps, holds) = watch(&mut world, 30);
@@ -102,13 +95,13 @@ fn a_hold_lasts_through_a_failed_update_and_its_undoing() {
 
 #[test]
 fn nothing_holds_for_a_first_start_a_surge_a_crash_or_a_stopped_service() {
-    let mut world = newest();
+    let mut world = World::newest();
     world.apply(&goal("replicas: 1")).unwrap();
     assert_eq!(watch(&mut world, 4).1, 0);
     world.one(restart()).unwrap();
     assert_eq!(watch(&mut world, 20), (0, 0));
 
-    let mut world = settled(newest(), &goal("writers: one"));
+    let mut world = settled(World::newest(), &goal("writers: one"));
     world.one(restart()).unwrap();
     world.run(15);
     world.agent("cloud").mute.insert(WEB.to_owned());
@@ -126,7 +119,7 @@ fn nothing_holds_for_a_first_start_a_surge_a_crash_or_a_stopped_service() {
 #[test]
 fn a_gap_ends_when_autoscaling_removes_its_slot() {
     let scaled = goal("maxSurge: 0, autoscale: { min: 1, max: 2, cpu: 50% }");
-    let mut world = settled(newest(), &scaled);
+    let mut world = settled(World::newest(), &scaled);
     let scale = |world: &mut World, replicas| {
         let service = service(WEB);
         world.one(Command::Scale { service, replicas }).unwrap();
@@ -152,7 +145,7 @@ fn a_gap_ends_when_autoscaling_removes_its_slot() {
 
 #[test]
 fn opting_out_of_outlier_detection_reaches_the_tables_and_restarts_nothing() {
-    let world = settled(newest(), &goal("outlierDetection: true"));
+    let world = settled(World::newest(), &goal("outlierDetection: true"));
     let before = entry(&world, WEB);
     assert!(!before.keeps_outliers && !entry(&world, GROUP).keeps_outliers);
     let world = settled(world, &goal("outlierDetection: false"));

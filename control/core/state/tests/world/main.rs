@@ -21,7 +21,6 @@ use control_planner::world::World;
 
 /// Applies a goal and lets the world settle.
 fn settled(mut world: World, goal: &str) -> World {
-    world.apply(goal).unwrap();
-    world.settle();
+    world.deploy(goal);
     world
 }

@@ -44,8 +44,7 @@ fn a_large_mesh_is_joined_by_its_landmarks_and_by_its_traffic() {
     let landmark = peers(&world, &place("edge", "n1"));
     assert_eq!(landmark.len(), NODES - 1 + CLUSTERS.len() - 1);
     assert!(landmark.contains(&place("cloud", "n1")), "{landmark:?}");
-    world.apply(SHOP).unwrap();
-    world.settle();
+    world.deploy(SHOP);
     let on = |service: &str| {
         let index = world.kb.index();
         let places: Vec<NodeKey> = index

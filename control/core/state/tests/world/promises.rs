@@ -1,6 +1,6 @@
 //! The limits on a stolen agent that `docs/security.md` promises.
 
-use control_model::{feature::LEVEL, report::Phase};
+use control_model::report::Phase;
 use control_planner::world::World;
 use control_state::{
     command::Command,
@@ -11,39 +11,27 @@ use control_state::{
 use crate::settled;
 
 fn shop() -> World {
-    let mut world = World::new();
-    world.one(Command::RaiseLevel { level: LEVEL }).unwrap();
-    settled(world, SHOP)
+    settled(World::newest(), SHOP)
 }
 
 #[test]
 fn a_cluster_reports_on_no_instance_of_another() {
     let mut world = shop();
     let slot = world.kb.bindings().keys().next().unwrap().clone();
-    let before = world.kb.bindings().live(&slot).unwrap().1.clone();
+    let before = world.live(&slot).1.clone();
     let reported = |cluster| {
         let session = world.kb.clusters()[cluster].session;
-        (
-            session,
-            reports::reported(&world.kb, cluster, session).unwrap().1,
-        )
+        reports::reported(&world.kb, cluster, session).unwrap().1
     };
     let cluster = world.kb.clusters().keys().find(|it| **it != before.cluster);
     let cluster = cluster.unwrap().clone();
-    let (session, mut report) = reported(&cluster);
-    for mut foreign in reported(&before.cluster).1.instances {
+    let mut report = reported(&cluster);
+    for mut foreign in reported(&before.cluster).instances {
         (foreign.phase, foreign.endpoint) = (Phase::NotReady, None);
         report.instances.push(foreign);
     }
-    let report = Box::new(report);
-    world
-        .one(Command::Report {
-            cluster,
-            session,
-            report,
-        })
-        .unwrap();
-    let after = world.kb.bindings().live(&slot).unwrap().1;
+    world.report_as(cluster.as_str(), report);
+    let after = world.live(&slot).1;
     assert_eq!(
         (after.phase, &after.endpoint),
         (Phase::Ready, &before.endpoint)

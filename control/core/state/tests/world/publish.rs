@@ -98,7 +98,7 @@ fn allow(world: &mut World, namespace: &str) -> Outcome {
 fn start_move(world: &mut World, to: &str) {
     let slot = slot("default/one/web#0");
     let start = StartMigration {
-        source: world.kb.bindings().live(&slot).unwrap().0,
+        source: world.live(&slot).0,
         slot,
         to: name(to),
         session: world.agent(to).session,
@@ -160,13 +160,9 @@ fn publish_has_short_forms_and_its_mistakes_are_named() {
 fn publishing_restarts_nothing_and_lets_the_hosts_call_that_port_alone() {
     let mut world = upgraded(World::new());
     world.agent("cloud").by4.insert(WEB.to_owned());
-    world.apply(&publishing("one", "false")).unwrap();
-    world.settle();
+    world.deploy(&publishing("one", "false"));
     let before = world.kb.bindings().slots().clone();
-    world
-        .apply(&publishing("one", "{ port: 443, clusters: [edge] }"))
-        .unwrap();
-    world.settle();
+    world.deploy(&publishing("one", "{ port: 443, clusters: [edge] }"));
     assert_eq!(*world.kb.bindings().slots(), before);
     assert_eq!(opened(&world), ["edge:443->80"]);
 
@@ -212,11 +208,7 @@ fn a_large_mesh_connects_the_publishing_nodes_with_the_instance() {
         .apply(&publishing("one", "{ clusters: [edge] }"))
         .unwrap();
     world.run(3);
-    let (_, binding) = world
-        .kb
-        .bindings()
-        .live(&slot("default/one/web#0"))
-        .unwrap();
+    let (_, binding) = world.live(&slot("default/one/web#0"));
     let peers = |cluster: &str, node: &str| {
         let table = table::project(&world.kb, &name(cluster), node).unwrap();
         table
@@ -375,8 +367,7 @@ fn a_rollback_brings_a_port_back_only_if_it_is_free() {
 fn a_failed_update_is_undone_although_its_port_was_taken_meanwhile() {
     let mut world = upgraded(World::new());
     let both = "{ name: a, port: 1, publish: true }, { name: b, port: 2, publish: true }";
-    world.apply(&goal("one", both)).unwrap();
-    world.settle();
+    world.deploy(&goal("one", both));
     world.apply(&goal("one", "")).unwrap();
     world.apply(&publishing("two", "2")).unwrap();
     let failed = Command::EndUpdate {

@@ -79,8 +79,7 @@ fn a_service_that_names_a_secret_waits_for_it_and_says_how_it_is_set() {
 fn a_running_instance_goes_on_without_its_secret_and_a_new_value_restarts_nothing() {
     let mut world = World::new();
     world.one(set("default", SWORDFISH)).unwrap();
-    world.apply(GOAL).unwrap();
-    world.settle();
+    world.deploy(GOAL);
     let live = |world: &World| {
         world
             .kb
@@ -102,8 +101,7 @@ fn a_running_instance_goes_on_without_its_secret_and_a_new_value_restarts_nothin
 fn a_value_is_in_no_backup_and_no_debug_output_and_a_restore_keeps_it() {
     let mut world = World::new();
     world.one(set("default", SWORDFISH)).unwrap();
-    world.apply(GOAL).unwrap();
-    world.settle();
+    world.deploy(GOAL);
     let text = backup::write(&world.kb).unwrap();
     let (_, backup) = backup::read(&text).unwrap();
     let names: Vec<_> = backup
@@ -179,8 +177,7 @@ fn imported() -> World {
     let (mut world, level) = (World::new(), control_model::feature::LEVEL);
     world.one(Command::RaiseLevel { level }).unwrap();
     world.one(set("default", SWORDFISH)).unwrap();
-    world.apply(GOAL).unwrap();
-    world.settle();
+    world.deploy(GOAL);
     world
 }
 

@@ -14,7 +14,6 @@ use control_planner::{fleets::Waves, measured::Calls, world::World};
 use control_state::{
     access::SiteChange,
     assignment, backup,
-    clusters::Statement,
     command::{Command, Signed},
     declared::Declaration,
     fixture::{facts, name, slot},
@@ -22,6 +21,8 @@ use control_state::{
     query::{backups, reports},
     table,
 };
+
+use crate::guards::state;
 
 const SHOPS: [&str; 3] = ["a", "b", "c"];
 const BACKED_UP: &str = "volumes: [{ name: data, mountPath: /data }], backup: { repository: 's3:https://s3.example/b', secret: key, every: 1h }";
@@ -36,14 +37,6 @@ fn fleet(fields: &str) -> String {
     goal(&format!(
         "fleet: {{ clusterSelector: {{ matchLabels: {{ kind: shop }} }} }}, services: [{{ name: till, image: 'till:1', {fields} }}]"
     ))
-}
-
-fn state(world: &mut World, cluster: &str, set: &str, unset: &[Fact]) -> Outcome {
-    world.one(Command::StateFacts(Box::new(Statement {
-        cluster: name(cluster),
-        set: serde_json::from_str(set).unwrap(),
-        unset: unset.iter().copied().collect(),
-    })))
 }
 
 /// Three limited shops without labels.
@@ -352,13 +345,7 @@ fn a_limited_site_leaves_the_last_ipv4_blocks_to_others() {
     report
         .nodes
         .extend((0..100).map(|it| (format!("x{it}"), other.clone())));
-    world
-        .one(Command::Report {
-            cluster,
-            session,
-            report: Box::new(report),
-        })
-        .unwrap();
+    world.report_as("a", report);
     world.join_with("late", facts(Tier::Cloud, 1), 50);
     world.run(2);
     let held = |cluster| {
@@ -449,13 +436,7 @@ fn a_cluster_cannot_make_itself_near() {
         .values_mut()
         .flat_map(|it| it.rtt_us.values_mut())
         .for_each(|it| *it = 1);
-    world
-        .one(Command::Report {
-            cluster,
-            session,
-            report: Box::new(report),
-        })
-        .unwrap();
+    world.report_as("a", report);
     let view = control_state::eligibility::View::new(&world.kb, world.now_ms);
     assert_eq!(view.rtt_us(&name("a"), &name("b")), Some(40_000));
 }

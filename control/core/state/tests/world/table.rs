@@ -21,7 +21,7 @@ fn names(table: &Table) -> Vec<String> {
 
 fn node_of(world: &World, name: &str) -> (Name, Atom) {
     let slot = service(name).slot(0);
-    let (_, binding) = world.kb.bindings().live(&slot).unwrap();
+    let (_, binding) = world.live(&slot);
     (binding.cluster.clone(), binding.node.clone())
 }
 
@@ -75,8 +75,7 @@ spec:
   services: [{ name: probe, command: [probe], constraints: { tier: [fog] } }]
   links: [{ from: probe, to: default/shop/stock }]
 ";
-    world.apply(caller).unwrap();
-    world.settle();
+    world.deploy(caller);
     let (cluster, node) = node_of(&world, "ops/probe/probe");
     assert_eq!(
         names(&project(&world.kb, &cluster, &node).unwrap()),
@@ -99,8 +98,7 @@ spec:
   services: [{ name: comments, command: [comments], replicas: 4, constraints: { tier: [edge] } }]
 ";
     world.apply(SHOP).unwrap();
-    world.apply(guests).unwrap();
-    world.settle();
+    world.deploy(guests);
     let (cluster, node) = node_of(&world, "default/shop/client");
     let mut hosted = world
         .kb
@@ -231,8 +229,7 @@ fn a_cluster_whose_prefixes_collide_is_reached_by_ipv6_only() {
     facts.prefixes = vec!["10.20.0.0/16".parse().unwrap()];
     world.agent("edge").facts = facts;
     world.register("edge");
-    world.apply(SHOP).unwrap();
-    world.settle();
+    world.deploy(SHOP);
     let (cluster, node) = node_of(&world, "default/shop/client");
     let table = project(&world.kb, &cluster, &node).unwrap();
     assert_eq!((table.mesh.prefix4, table.node.blocks4.len()), (None, 0));
@@ -249,10 +246,8 @@ fn a_cluster_whose_prefixes_collide_is_reached_by_ipv6_only() {
 
 #[test]
 fn an_instance_keeps_the_links_of_its_template_while_it_runs() {
-    let mut world = World::new();
-    world.one(Command::RaiseLevel { level: 10 }).unwrap();
-    world.apply(SHOP).unwrap();
-    world.settle();
+    let mut world = World::at_level(10);
+    world.deploy(SHOP);
     let (cluster, node) = node_of(&world, "default/shop/client");
     let called = |world: &World| names(&project(&world.kb, &cluster, &node).unwrap());
     let unlinked = SHOP.replace("    - { from: client, to: front, rate: 200 }\n", "");
@@ -264,10 +259,8 @@ fn an_instance_keeps_the_links_of_its_template_while_it_runs() {
 
 /// The shop, whose `front` has just failed its readiness check, and the cluster of that instance.
 fn with_unready_front(goal: &str) -> (World, Name) {
-    let mut world = World::new();
-    world.one(Command::RaiseLevel { level: 10 }).unwrap();
-    world.apply(goal).unwrap();
-    world.settle();
+    let mut world = World::at_level(10);
+    world.deploy(goal);
     assert_eq!(front_states(&world), [BackendState::Ready]);
     let (cluster, _) = node_of(&world, "default/shop/front");
     let mute = &mut world.agent(cluster.as_str()).mute;
@@ -326,8 +319,7 @@ fn an_unready_instance_leaves_the_table_if_it_has_only_udp_flows_that_do_not_fol
 
 /// The shop, whose `front` is being stopped and has not ended, and the cluster and node of that instance.
 fn with_stopping_front() -> (World, Name, Atom) {
-    let mut world = World::new();
-    world.one(Command::RaiseLevel { level: 10 }).unwrap();
+    let mut world = World::at_level(10);
     // Keep it off the landmarks: a change of those marks the tables dirty in any case.
     let set_landmarks = |world: &mut World, alive| {
         for agent in world.agents.values_mut() {
@@ -335,8 +327,7 @@ fn with_stopping_front() -> (World, Name, Atom) {
         }
     };
     set_landmarks(&mut world, false);
-    world.apply(SHOP).unwrap();
-    world.settle();
+    world.deploy(SHOP);
     set_landmarks(&mut world, true);
     world.run(1);
     let (cluster, node) = node_of(&world, "default/shop/front");
@@ -392,8 +383,7 @@ const MEMBER: &str = "default/db/member";
 
 /// A quorum whose members run and are not ready yet.
 fn with_starting_members(level: u32) -> World {
-    let mut world = World::new();
-    world.one(Command::RaiseLevel { level }).unwrap();
+    let mut world = World::at_level(level);
     world.agent("cloud").loads.insert(MEMBER.to_owned());
     world.apply(QUORUM).unwrap();
     world.run(4);

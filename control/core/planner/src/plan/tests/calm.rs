@@ -14,13 +14,7 @@ fn set_price(world: &mut World, cluster: &str, ueur_h: u64) {
 }
 
 fn bound_ms(world: &World) -> u64 {
-    world
-        .kb
-        .bindings()
-        .live(&service(A).slot(0))
-        .unwrap()
-        .1
-        .since_ms
+    world.live(&service(A).slot(0)).1.since_ms
 }
 
 /// Clusters that differ in nothing.
@@ -132,8 +126,7 @@ fn an_instance_moves_at_the_price_that_its_explanation_names_and_not_before() {
 #[test]
 fn an_instance_in_its_best_cluster_names_the_carbon_at_which_it_would_leave() {
     let mut world = alike(&["a", "b"]);
-    world.apply(&small()).unwrap();
-    world.settle();
+    world.deploy(&small());
     let rationale = outlook(&world, A, world.now_ms).rationale.unwrap();
     assert_eq!(rationale.wait, None);
     let mut points = rationale.tipping_points.into_iter();
@@ -212,8 +205,7 @@ fn a_cluster_that_was_lost_for_a_day_is_avoided_if_performance_counts() {
         world.now_ms += 24 * HOUR_MS;
         world.register("a");
         world.run(2);
-        world.apply(&goal).unwrap();
-        world.settle();
+        world.deploy(&goal);
         assert_eq!(world.backends(A), [cluster]);
     }
 }

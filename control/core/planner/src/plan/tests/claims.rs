@@ -98,12 +98,7 @@ fn a_claim_keeps_its_directory_through_a_rename_a_second_replica_and_a_deletion(
     );
     apply(&mut world, &[("b", CLAIM)]);
     assert_eq!(mounts(&world), [directory("edge", A)]);
-    world
-        .one(Command::Scale {
-            service: service(B),
-            replicas: 2,
-        })
-        .unwrap();
+    world.scale(B, 2);
     world.run(40);
     assert_eq!(mounts(&world), vec![directory("edge", A); 2]);
     world
@@ -120,12 +115,7 @@ fn a_claim_keeps_its_directory_through_a_rename_a_second_replica_and_a_deletion(
 fn a_second_replica_of_the_first_service_shares_its_directory() {
     let mut world = upgraded();
     apply(&mut world, &[("a", CLAIM)]);
-    world
-        .one(Command::Scale {
-            service: service(A),
-            replicas: 2,
-        })
-        .unwrap();
+    world.scale(A, 2);
     world.run(40);
     assert_eq!(mounts(&world), vec![directory("cloud", A); 2]);
 }
@@ -134,16 +124,7 @@ fn a_second_replica_of_the_first_service_shares_its_directory() {
 fn replicas_in_two_clusters_meet_once_a_job_fills_their_claim() {
     let mut world = upgraded();
     apply(&mut world, &[("a", "replicas: 2")]);
-    let cluster = |world: &World| {
-        world
-            .kb
-            .bindings()
-            .live(&service(A).slot(1))
-            .unwrap()
-            .1
-            .cluster
-            .clone()
-    };
+    let cluster = |world: &World| world.live(&service(A).slot(1)).1.cluster.clone();
     let to = name(if cluster(&world) == name("fog") {
         "cloud"
     } else {
@@ -300,28 +281,11 @@ fn an_upload_that_comes_back_is_old_until_another_is_applied() {
 
 fn report(world: &mut World, cluster: &str, volumes: &[(&str, &str)]) {
     let volume = |(slot, volume): &(&str, &str)| VolumeReport {
-        copy: Default::default(),
-        backup: None,
-        id: VolumeId::of(&super::slot(slot), &name(volume)),
-        bytes: 4096,
-        node: world
-            .kb
-            .bindings()
-            .live(&super::slot(slot))
-            .unwrap()
-            .1
-            .node
-            .to_string(),
+        node: world.live(&super::slot(slot)).1.node.to_string(),
+        ..VolumeReport::new(VolumeId::of(&super::slot(slot), &name(volume)), 4096)
     };
     let volumes = volumes.iter().map(volume).collect();
-    let session = world.agent(cluster).session;
-    world
-        .one(Command::ReportVolumes {
-            cluster: name(cluster),
-            session,
-            volumes,
-        })
-        .unwrap();
+    world.report_volumes(cluster, volumes);
 }
 
 #[test]
@@ -432,7 +396,7 @@ fn backed_up(base: &str) -> String {
 fn with_backup() -> World {
     let mut world = upgraded();
     apply(&mut world, &[("b", &backed_up("first"))]);
-    let binding = world.kb.bindings().live(&service(B).slot(0)).unwrap().1;
+    let binding = world.live(&service(B).slot(0)).1;
     let line = BackupLine {
         name: "l.0".to_owned(),
         repository: REPOSITORY.to_owned(),
@@ -450,14 +414,7 @@ fn with_backup() -> World {
         }),
     }];
     let cluster = binding.cluster.clone();
-    let session = world.kb.clusters()[&cluster].session;
-    world
-        .one(Command::ReportVolumes {
-            cluster,
-            session,
-            volumes,
-        })
-        .unwrap();
+    world.report_volumes(cluster.as_str(), volumes);
     world
 }
 

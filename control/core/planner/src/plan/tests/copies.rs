@@ -243,7 +243,7 @@ fn a_move_takes_the_own_volume_of_a_sharer_that_is_away() {
 fn the_volume_of_a_sharer_that_does_not_run_is_put_in_place_by_another() {
     let (mut mesh, b) = (Mesh::of(&shared(None)), slot("default/app/b#0"));
     mesh.apply(&shared(Some(1)));
-    let (_, binding) = mesh.world.kb.bindings().live(&slot(SLOT)).unwrap();
+    let (_, binding) = mesh.world.live(&slot(SLOT));
     let orders = control_state::assignment::project(&mesh.world.kb, &binding.cluster);
     let Want::Run(run) = &orders[0].want else {
         panic!("{orders:?}");
@@ -644,17 +644,7 @@ fn an_update_that_ends_a_move_is_carried_out_at_once() {
     mesh.disks.is_slow = true;
     mesh.run(transfer("fog/n1", None));
     mesh.apply(&single(&fields(&[DATA]).replace("[db]", "[newer]")));
-    assert_eq!(
-        mesh.world
-            .kb
-            .bindings()
-            .live(&slot(SLOT))
-            .unwrap()
-            .1
-            .template
-            .command,
-        ["newer"]
-    );
+    assert_eq!(mesh.world.live(&slot(SLOT)).1.template.command, ["newer"]);
 }
 
 #[test]

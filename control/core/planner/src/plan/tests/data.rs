@@ -25,32 +25,16 @@ spec:
 /// The agent of `cluster` finds the data of one slot.
 fn find_data(world: &mut World, cluster: &str, instance: u32) {
     let id = VolumeId::of(&service(DB).slot(instance), &name("data"));
-    let command = Command::ReportVolumes {
-        cluster: name(cluster),
-        session: world.agent(cluster).session,
-        volumes: vec![VolumeReport {
-            copy: Default::default(),
-            backup: None,
-            id,
-            bytes: 4096,
-            node: String::new(),
-        }],
-    };
-    world.one(command).unwrap();
-}
-
-fn drain(world: &mut World, cluster: &str) {
-    let cluster = name(cluster);
-    world.one(Command::DrainCluster { cluster }).unwrap();
+    let volumes = vec![VolumeReport::new(id, 4096)];
+    world.report_volumes(cluster, volumes);
 }
 
 #[test]
 fn each_slot_starts_where_its_own_data_is() {
-    let mut world = newest();
+    let mut world = World::newest();
     find_data(&mut world, "edge", 0);
     find_data(&mut world, "fog", 2);
-    world.apply(&goal(3, "rate: 1")).unwrap();
-    world.settle();
+    world.deploy(&goal(3, "rate: 1"));
     assert_eq!(world.backends(DB), ["edge", "cloud", "fog"]);
     let moved = request_move(&world.kb, &service(DB).slot(0), &name("fog"), world.now_ms);
     let refusal = moved.unwrap_err().to_string();
@@ -59,21 +43,19 @@ fn each_slot_starts_where_its_own_data_is() {
 
 #[test]
 fn a_caller_with_a_limit_starts_near_the_data() {
-    let mut world = newest();
+    let mut world = World::newest();
     find_data(&mut world, "edge", 0);
-    world.apply(&goal(1, "maxLatency: 5ms")).unwrap();
-    world.settle();
+    world.deploy(&goal(1, "maxLatency: 5ms"));
     assert_eq!(world.backends(DB), ["edge"]);
     assert_eq!(world.backends(WEB), ["edge"]);
 }
 
 #[test]
 fn a_slot_waits_for_the_cluster_of_its_data_and_says_so() {
-    let mut world = newest();
+    let mut world = World::newest();
     find_data(&mut world, "edge", 0);
     world.lose("edge");
-    world.apply(&goal(1, "maxLatency: 5ms")).unwrap();
-    world.settle();
+    world.deploy(&goal(1, "maxLatency: 5ms"));
     assert_eq!(world.backends(WEB), ["cloud"]);
     let waiting = explain::explain(&world.kb, &service(DB), world.now_ms).remove(0);
     assert_eq!(waiting.bound, None);
@@ -87,15 +69,14 @@ fn a_slot_waits_for_the_cluster_of_its_data_and_says_so() {
 
 #[test]
 fn a_drain_leaves_the_data_and_moves_the_rest_as_far_as_the_limit_allows() {
-    let mut world = newest();
+    let mut world = World::newest();
     find_data(&mut world, "edge", 0);
-    drain(&mut world, "fog");
-    world.apply(&goal(1, "maxLatency: 20ms")).unwrap();
-    world.settle();
+    world.drain("fog");
+    world.deploy(&goal(1, "maxLatency: 20ms"));
     assert_eq!(world.backends(WEB), ["edge"]);
     let cluster = name("fog");
     world.one(Command::UndrainCluster { cluster }).unwrap();
-    drain(&mut world, "edge");
+    world.drain("edge");
     world.settle();
     assert_eq!(world.backends(DB), ["edge"]);
     // The cloud is cheaper, but 40 ms from the data.

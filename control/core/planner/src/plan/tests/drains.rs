@@ -52,21 +52,11 @@ fn copies(world: &World) -> Vec<(&str, VolumeState)> {
 
 fn list(world: &mut World, nodes: &[&str]) {
     let volumes = nodes.iter().map(|node| VolumeReport {
-        copy: Default::default(),
-        backup: None,
-        id: VolumeId::of(&slot(SLOT), &name("data")),
-        bytes: 4096,
         node: (*node).to_owned(),
+        ..VolumeReport::new(VolumeId::of(&slot(SLOT), &name("data")), 4096)
     });
-    let (cluster, session) = (name("cloud"), world.agent("cloud").session);
     let volumes: Vec<_> = volumes.collect();
-    world
-        .one(Command::ReportVolumes {
-            cluster,
-            session,
-            volumes: volumes.clone(),
-        })
-        .unwrap();
+    world.report_volumes("cloud", volumes.clone());
     assert!(!apply::volumes::would_change_volumes(
         &world.kb,
         &name("cloud"),
@@ -133,8 +123,7 @@ fn services_that_must_be_near_each_other_leave_a_cluster_s_last_node_together() 
         "{ from: front, to: stock, rate: 200 }",
         "{ from: front, to: stock, rate: 200, maxLatency: 1ms }",
     );
-    world.apply(&goal).unwrap();
-    world.settle();
+    world.deploy(&goal);
     for node in ["cloud/n1", "cloud/n2"] {
         world.one(drain(node, Keep)).unwrap();
     }
@@ -225,14 +214,10 @@ fn a_slot_stays_and_restarts_with_its_volume_until_that_is_abandoned() {
     for node in ["cloud/n1", "cloud/n2"] {
         world.one(drain(node, Keep)).unwrap();
     }
-    let first = world.kb.bindings().live(&slot(SLOT)).unwrap().0;
-    world
-        .one(Command::Restart {
-            service: service(A),
-        })
-        .unwrap();
+    let first = world.live(&slot(SLOT)).0;
+    world.restart(A);
     world.run(30);
-    assert_ne!(world.kb.bindings().live(&slot(SLOT)).unwrap().0, first);
+    assert_ne!(world.live(&slot(SLOT)).0, first);
     assert_eq!(
         (world.places(A), world.backends(A).len()),
         (vec!["cloud/n1".to_owned()], 1)
@@ -387,7 +372,7 @@ fn a_dead_host_is_forgotten_only_once_its_single_writer_is_fenced() {
 
 #[test]
 fn nodes_that_have_not_joined_are_refused_with_the_way_out() {
-    let mut world = newest();
+    let mut world = World::newest();
     world.host("fog/n1").managed_by = Some(ManagedBy::Agent);
     world.step();
     for (command, way_out) in [
@@ -408,12 +393,12 @@ fn nodes_that_have_not_joined_are_refused_with_the_way_out() {
 #[test]
 fn an_instance_that_its_agent_moves_to_another_node_takes_its_room_along() {
     let mut world = serving("command: [a], requests: { cpu: 3 }");
-    let id = slot(SLOT).at(world.kb.bindings().live(&slot(SLOT)).unwrap().0);
+    let id = slot(SLOT).at(world.live(&slot(SLOT)).0);
     world.machine("cloud/n1").alive = false;
     world.run(2);
     world.agent("cloud").cluster.kill(&id);
     world.run(20);
-    assert_eq!(world.kb.bindings().live(&slot(SLOT)).unwrap().0, id.epoch);
+    assert_eq!(world.live(&slot(SLOT)).0, id.epoch);
     assert_eq!(world.places(A), ["cloud/n2"]);
     let grounds = capture(&world.kb, world.now_ms);
     assert_eq!(grounds.clusters[&name("cloud")].freest.cpu_milli, 1_000);

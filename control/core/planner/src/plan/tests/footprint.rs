@@ -21,8 +21,7 @@ spec:
   links: [{{ from: front, to: stock, rate: 10 }}]
 "
         );
-        world.apply(&goal).unwrap();
-        world.settle();
+        world.deploy(&goal);
         let shown = &explain::explain(&world.kb, &service("default/shop/front"), world.now_ms)[0];
         assert_eq!(shown.footprints.len(), world.kb.clusters().len());
         for (cluster, footprint) in &shown.footprints {

@@ -30,7 +30,7 @@ fn first(name: &str) -> Slot {
 }
 
 fn epoch(world: &World, name: &str) -> u64 {
-    world.kb.bindings().live(&first(name)).unwrap().0
+    world.live(&first(name)).0
 }
 
 fn places(world: &World, name: &str) -> Vec<String> {
@@ -41,7 +41,7 @@ fn places(world: &World, name: &str) -> Vec<String> {
 
 /// The order for a service's first instance, unless it is withheld.
 fn order(world: &World, name: &str) -> Option<control_model::assignment::Run> {
-    let (epoch, binding) = world.kb.bindings().live(&first(name)).unwrap();
+    let (epoch, binding) = world.live(&first(name));
     let mut orders = assignment::project(&world.kb, &binding.cluster).into_iter();
     orders.find_map(|it| match it.want {
         Want::Run(run) if it.id.epoch == epoch => Some(*run),
@@ -60,7 +60,7 @@ fn resolve(world: &World, caller: &str, host: &str) -> Option<std::net::IpAddr> 
 
 /// A service in the table of the caller's node.
 fn entry(world: &World, caller: &str, callee: &str) -> netmanager_table::Service {
-    let (_, binding) = world.kb.bindings().live(&first(caller)).unwrap();
+    let (_, binding) = world.live(&first(caller));
     let table = table::project(&world.kb, &binding.cluster, &binding.node).unwrap();
     let mut services = table.services.into_iter();
     services
@@ -73,7 +73,7 @@ const AT_EDGE: &str = "command: [x], constraints: { tier: [edge] }";
 
 #[test]
 fn with_all_links_a_new_service_is_callable_and_replaces_no_instance() {
-    let mut world = newest();
+    let mut world = World::newest();
     put(&mut world, "links: all", &[("a", AT_EDGE)]);
     let before = epoch(&world, "a");
     put(
@@ -94,7 +94,7 @@ fn a_failed_update_gives_the_old_instance_its_links_back() {
         ("[{ from: a, to: b }]", "all"),
         ("all", "[]"),
     ] {
-        let mut world = newest();
+        let mut world = World::newest();
         put(
             &mut world,
             &format!("links: {before}"),
@@ -118,7 +118,7 @@ fn a_failed_update_gives_the_old_instance_its_links_back() {
 
 #[test]
 fn aliases_and_the_forms_of_a_domain_resolve() {
-    let mut world = newest();
+    let mut world = World::newest();
     let db = "command: [x], replicas: 2, policies: [balanced, instance], aliases: [my_db]";
     put(
         &mut world,
@@ -142,7 +142,7 @@ fn aliases_and_the_forms_of_a_domain_resolve() {
 
 #[test]
 fn one_name_leads_to_all_its_backends_throughout_a_move() {
-    let mut world = newest();
+    let mut world = World::newest();
     let group = "backends: [v1, v2], ports: [{ name: p, port: 80, targetPort: 8080 }]";
     put(
         &mut world,
@@ -202,7 +202,7 @@ fn an_instance_is_bound_at_once_and_starts_only_when_its_condition_is_met() {
         ("completed", "command: [exit, '1'], restart: never", false),
         ("completed", "command: [exit, '0'], restart: never", true),
     ] {
-        let mut world = newest();
+        let mut world = World::newest();
         let a = format!(
             "{X}, startupSeconds: 5, dependsOn: [{{ service: b, condition: {condition} }}]"
         );
@@ -221,7 +221,7 @@ fn an_instance_is_bound_at_once_and_starts_only_when_its_condition_is_met() {
 
 #[test]
 fn an_update_waits_for_the_new_run_of_its_job() {
-    let mut world = newest();
+    let mut world = World::newest();
     for (version, code, runs) in [
         ("1", 1, None),
         ("2", 0, Some("2")),
@@ -245,7 +245,7 @@ fn an_update_waits_for_the_new_run_of_its_job() {
 
 #[test]
 fn failover_does_not_wait_for_a_dependency_that_has_failed_since() {
-    let mut world = newest();
+    let mut world = World::newest();
     let a = format!("{X}, dependsOn: [b]");
     put(
         &mut world,
@@ -275,7 +275,7 @@ fn a_limit_on_ingress_keeps_replicas_near_their_users() {
 
 #[test]
 fn a_budget_of_power_leaves_the_excess_pending() {
-    let mut world = newest();
+    let mut world = World::newest();
     put(&mut world, "budget: { watts: 15 }", &[("a", X), ("b", X)]);
     let slots = [A, "default/app/b"].map(|it| outlook(&world, it, world.now_ms));
     let pending = Vec::from_iter(slots.iter().filter(|it| it.bound.is_none()));
@@ -295,7 +295,7 @@ fn as_many_slots_move_to_clean_power_as_the_budget_needs() {
         (5, ["cloud", "fog"]),
         (2, ["fog", "fog"]),
     ] {
-        let mut world = newest();
+        let mut world = World::newest();
         world.agent("fog").facts.carbon_g_kwh = 100;
         world.register("fog");
         for spec in [String::new(), format!("budget: {{ carbon: {budget} }}")] {
@@ -349,7 +349,7 @@ fn mistakes_in_these_fields_name_their_way_out() {
 
 #[test]
 fn a_waiting_update_keeps_its_old_links_and_ends_only_with_the_last_old_instance() {
-    let mut world = newest();
+    let mut world = World::newest();
     let job = "command: [x], restart: never, constraints: { tier: [edge] }";
     put(&mut world, "links: all", &[("a", X), ("b", job)]);
     let a = "command: [new], replicas: 2, startupSeconds: 5, dependsOn: [{ service: b, condition: completed }]";

@@ -135,8 +135,7 @@ fn only_the_bound_cluster_pins_and_only_what_the_goal_allows_and_at_its_level() 
         (12, &named, "cloud", '7', "7"),
         (12, &named, "cloud", '8', "-"),
     ] {
-        let mut world = World::new();
-        world.one(Command::RaiseLevel { level }).unwrap();
+        let mut world = World::at_level(level);
         deploy(&mut world, &format!("{image}, requests: {{ cpu: 1 }}"));
         let mut report = world.agent(cluster).cluster.report();
         report.instances = world.agent("cloud").cluster.report().instances;
@@ -150,15 +149,7 @@ fn only_the_bound_cluster_pins_and_only_what_the_goal_allows_and_at_its_level() 
             }),
             ..ImageStatus::default()
         };
-        let (session, report) = (world.agent(cluster).session, Box::new(report));
-        let cluster = name(cluster);
-        world
-            .one(Command::Report {
-                cluster,
-                session,
-                report,
-            })
-            .unwrap();
+        world.report_as(cluster, report);
         assert_eq!(pins(&world), want, "{level} {image}");
     }
 }
@@ -170,14 +161,7 @@ fn a_long_pull_keeps_its_instance_and_a_failing_one_has_the_usual_time() {
     world.registry.pull = Pull::Advances;
     world.apply(&single("image: web:1")).unwrap();
     world.step();
-    let epoch = |world: &World| {
-        world
-            .kb
-            .bindings()
-            .live(&slot("default/app/a#0"))
-            .unwrap()
-            .0
-    };
+    let epoch = |world: &World| world.live(&slot("default/app/a#0")).0;
     let first = epoch(&world);
     world.run(40);
     world.registry.pull = Pull::Fails;

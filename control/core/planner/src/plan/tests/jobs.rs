@@ -33,12 +33,7 @@ fn a_completed_job_survives_failover_drain_and_scaling_without_a_second_run() {
             (world.kb.meta().next_epoch(), world.kb.bindings().len()),
             (epochs, 0)
         );
-        world
-            .one(Command::Scale {
-                service: service(A),
-                replicas: 2,
-            })
-            .unwrap();
+        world.scale(A, 2);
         world.settle();
         assert_eq!(
             (world.kb.meta().next_epoch(), exit_code(&world)),
@@ -50,16 +45,11 @@ fn a_completed_job_survives_failover_drain_and_scaling_without_a_second_run() {
 #[test]
 fn a_restart_or_a_new_version_runs_it_again() {
     let mut world = running(&job("never", 3));
-    world
-        .one(Command::Restart {
-            service: service(A),
-        })
-        .unwrap();
+    world.restart(A);
     assert_eq!(exit_code(&world), None);
     world.settle();
     assert_eq!(exit_code(&world), Some(Some(3)));
-    world.apply(&single(&job("never", 0))).unwrap();
-    world.settle();
+    world.deploy(&single(&job("never", 0)));
     assert_eq!(exit_code(&world), Some(Some(0)));
 }
 
@@ -69,7 +59,7 @@ fn a_job_that_its_cluster_takes_along_runs_again_only_on_failure() {
         ("onFailure", Some(Some(0)), Some(Some(0))),
         ("never", None, Some(None)),
     ] {
-        let mut world = newest();
+        let mut world = World::newest();
         world.apply(&single(&job(restart, 0))).unwrap();
         world.run(2);
         world.lose("cloud");
@@ -84,7 +74,7 @@ fn a_job_that_its_cluster_takes_along_runs_again_only_on_failure() {
 
 #[test]
 fn a_user_cannot_move_a_running_job_that_runs_once() {
-    let mut world = newest();
+    let mut world = World::newest();
     world.apply(&single(&job("never", 0))).unwrap();
     world.run(2);
     let (slot, to) = (slot(SLOT), name("fog"));

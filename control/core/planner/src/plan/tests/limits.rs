@@ -3,7 +3,7 @@
 use control_model::{assignment::Want, feature::LEVEL, goal};
 use control_state::assignment;
 
-use super::*;
+use super::{measured::clusters, *};
 
 const FRONT: &str = "default/near/front";
 const STOCK: &str = "default/near/stock";
@@ -24,15 +24,8 @@ spec:
 }
 
 fn running(mut world: World, goal: &str) -> World {
-    world.apply(goal).unwrap();
-    world.settle();
+    world.deploy(goal);
     world
-}
-
-fn clusters(world: &World, service: &str) -> Vec<String> {
-    let mut clusters = world.backends(service);
-    clusters.sort();
-    clusters
 }
 
 fn explained(world: &World, name: &str) -> Vec<Explanation> {
@@ -57,8 +50,7 @@ fn aliases(world: &World, plain: &str) -> Vec<String> {
 
 /// Replicas on both sides of the limit, placed before the feature's level; then the level is raised.
 fn upgraded(stock: &str) -> World {
-    let mut world = World::new();
-    world.one(Command::RaiseLevel { level: 11 }).unwrap();
+    let world = World::at_level(11);
     let mut world = running(world, &near(stock, "maxLatency: 5ms, rate: 100"));
     world.step_ms = 10_000;
     world.run(90);
@@ -89,7 +81,7 @@ fn every_replica_is_within_the_limit_unless_the_plain_name_leads_to_the_closest(
             &format!("replicas: 2, {stock}"),
             &format!("maxLatency: 5ms, rate: 100, {link}"),
         );
-        let world = running(newest(), &goal);
+        let world = running(World::newest(), &goal);
         assert_eq!(clusters(&world, STOCK), expected, "{goal}");
         assert_eq!(breaches(&world), [""; 0]);
     }
@@ -99,7 +91,7 @@ fn every_replica_is_within_the_limit_unless_the_plain_name_leads_to_the_closest(
 fn a_round_trip_that_is_missing_after_a_restart_moves_nothing() {
     let ingress = "ingress: [{ cluster: edge, rate: 1, maxLatency: 100ms }]";
     for (stock, link) in [("", "maxLatency: 100ms"), (ingress, "")] {
-        let mut world = running(newest(), &near(stock, link));
+        let mut world = running(World::newest(), &near(stock, link));
         assert_eq!(clusters(&world, STOCK), ["cloud"]);
         world.forget_rtt("edge", "cloud");
         world.run(30);
@@ -113,7 +105,7 @@ fn a_service_follows_a_cluster_that_moves_without_a_rest_and_without_a_gap() {
     let ingress = "ingress: [{ cluster: edge, rate: 1, maxLatency: 20ms }]";
     for (stock, link) in [("", "maxLatency: 20ms"), (ingress, "")] {
         let stock = format!("constraints: {{ tier: [fog, cloud] }}, {stock}");
-        let mut world = running(newest(), &near(&stock, link));
+        let mut world = running(World::newest(), &near(&stock, link));
         assert_eq!(clusters(&world, STOCK), ["fog"]);
         for (left, reached) in [("fog", "cloud"), ("cloud", "fog"), ("fog", "cloud")] {
             // Between the two, no cluster meets the limit.
@@ -133,7 +125,7 @@ fn a_service_follows_a_cluster_that_moves_without_a_rest_and_without_a_gap() {
 #[test]
 fn the_round_trip_shown_is_that_of_the_plain_name() {
     for (link, rtt_us) in [("", (300 + 10_000 + 40_000) / 3), ("policy: closest", 300)] {
-        let world = running(newest(), &near("replicas: 3, spread: cluster", link));
+        let world = running(World::newest(), &near("replicas: 3, spread: cluster", link));
         let front = explained(&world, FRONT).remove(0);
         assert_eq!(front.footprints[&name("edge")].rtt_us, Some(rtt_us));
     }
@@ -141,7 +133,7 @@ fn the_round_trip_shown_is_that_of_the_plain_name() {
 
 #[test]
 fn a_user_cannot_move_one_of_several_replicas_beyond_the_limit() {
-    let world = running(newest(), &near("replicas: 2", "maxLatency: 5ms"));
+    let world = running(World::newest(), &near("replicas: 2", "maxLatency: 5ms"));
     let moved = request_move(
         &world.kb,
         &service(STOCK).slot(1),
@@ -155,7 +147,7 @@ fn a_user_cannot_move_one_of_several_replicas_beyond_the_limit() {
 #[test]
 fn replicas_without_room_near_the_caller_wait_and_the_caller_runs() {
     let goal = near("replicas: 5", "maxLatency: 5ms").replace("250m", "3");
-    let world = running(newest(), &goal);
+    let world = running(World::newest(), &goal);
     assert_eq!(world.backends(FRONT), ["edge"]);
     assert_eq!(world.backends(STOCK), ["edge", "edge"]);
     let slots = explained(&world, STOCK);
@@ -173,7 +165,7 @@ fn replicas_that_call_each_other_are_all_within_the_limit() {
     let goal = goal
         .replace("from: front", "from: stock")
         .replace("250m", "2");
-    let world = running(newest(), &goal);
+    let world = running(World::newest(), &goal);
     let mut used = clusters(&world, STOCK);
     assert_eq!(used.len(), 8);
     used.dedup();
@@ -208,7 +200,7 @@ fn a_replica_that_cannot_move_goes_on_after_an_upgrade_and_the_way_out_is_named(
 
 #[test]
 fn the_plain_name_follows_the_link_in_a_running_instance() {
-    let mut world = running(newest(), &near("", ""));
+    let mut world = running(World::newest(), &near("", ""));
     assert_eq!(aliases(&world, "stock")[0], "balanced.stock");
     let epoch = world.kb.meta().next_epoch();
     world = running(world, &near("", "policy: closest"));
@@ -231,7 +223,7 @@ fn a_policy_that_the_callee_lacks_is_an_error() {
 #[test]
 fn a_caller_waits_for_a_policy_that_another_application_lacks() {
     let other = |stock| near(stock, "").replace("name: near", "name: bank");
-    let world = running(newest(), &other(""));
+    let world = running(World::newest(), &other(""));
     let goal = near("", "policy: sticky").replace("to: stock", "to: default/bank/stock");
     let world = running(world, &goal);
     assert_eq!(

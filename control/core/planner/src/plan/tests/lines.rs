@@ -103,10 +103,7 @@ fn a_move_that_relieves_no_uplink_is_not_made() {
 fn of_two_applications_that_fill_an_uplink_together_one_leaves() {
     let goal = pair(NEAR_OR_FAR, "rate: 5", "latency: 1");
     let mut world = serving(&goal);
-    world
-        .apply(&goal.replace("name: app", "name: twin"))
-        .unwrap();
-    world.settle();
+    world.deploy(&goal.replace("name: app", "name: twin"));
     fetch(&mut world, 1_000);
     let text = serde_json::to_string(figures(&mut world, &service(WEB))).unwrap();
     let twin = service("default/twin/web");
@@ -198,7 +195,7 @@ fn min_uplink_rules_out_only_clusters_that_state_less() {
         (Some(5_000_000), "cloud"),
         (Some(1_000_000), "fog"),
     ] {
-        let mut world = newest();
+        let mut world = World::newest();
         world.agent("cloud").facts.uplink_bps = stated;
         world.register("cloud");
         world.run(2);

@@ -12,7 +12,7 @@ const SLOT: &str = "default/app/a#0";
 const STORE: &str = "image: web:1, requests: { cpu: 1 }";
 
 fn live(world: &World) -> (u64, &str) {
-    let (epoch, binding) = world.kb.bindings().live(&slot(SLOT)).unwrap();
+    let (epoch, binding) = world.live(&slot(SLOT));
     (epoch, binding.cluster.as_str())
 }
 
@@ -79,13 +79,8 @@ fn the_warning_of_an_older_agent_counts_as_a_write() {
     deploy(&mut world, STORE);
     let mut report = world.agent("cloud").cluster.report();
     report.instances[0].reason = format!("{DATA_WARNING} /data");
-    let command = Command::Report {
-        cluster: name("cloud"),
-        session: world.agent("cloud").session,
-        report: Box::new(report),
-    };
-    world.one(command).unwrap();
-    let (_, binding) = world.kb.bindings().live(&slot(SLOT)).unwrap();
+    world.report_as("cloud", report);
+    let (_, binding) = world.live(&slot(SLOT));
     assert!(has_container_data(&world.kb, &slot(SLOT), binding));
 }
 
@@ -120,7 +115,7 @@ fn a_host_path_fails_over_only_if_it_is_shared_or_read_only() {
         (", shared: true", true, false),
         (", readOnly: true", true, false),
     ] {
-        let mut world = newest();
+        let mut world = World::newest();
         let mut spec = goal::parse(&goal(more)).unwrap().remove(0);
         if is_new {
             spec = spec.with_safe_defaults();
@@ -140,12 +135,11 @@ fn a_host_path_fails_over_only_if_it_is_shared_or_read_only() {
 
 #[test]
 fn a_host_path_of_the_last_release_ties_its_slot_to_its_host_once_the_level_rises() {
-    let mut world = World::new();
-    world.one(Command::RaiseLevel { level: 15 }).unwrap();
+    let mut world = World::at_level(15);
     world.use_workers();
     let fields = "command: [db], volumes: [{ name: d, mountPath: /d, hostPath: /srv }]";
     deploy(&mut world, fields);
-    let (epoch, before) = world.kb.bindings().live(&slot(SLOT)).unwrap();
+    let (epoch, before) = world.live(&slot(SLOT));
     let before = before.clone();
     assert_eq!(volume_node(&world.kb, &slot(SLOT), &before), None);
     world.one(Command::RaiseLevel { level: LEVEL }).unwrap();
@@ -157,7 +151,7 @@ fn a_host_path_of_the_last_release_ties_its_slot_to_its_host_once_the_level_rise
     let agent = world.agent(before.cluster.as_str());
     agent.cluster.kill(&slot(SLOT).at(epoch));
     deploy(&mut world, &format!("{fields}, env: {{ A: b }}"));
-    let (next, after) = world.kb.bindings().live(&slot(SLOT)).unwrap();
+    let (next, after) = world.live(&slot(SLOT));
     assert_ne!(next, epoch);
     assert_eq!(
         (&after.cluster, &after.node),
@@ -167,8 +161,7 @@ fn a_host_path_of_the_last_release_ties_its_slot_to_its_host_once_the_level_rise
 
 #[test]
 fn a_backup_of_the_last_release_ties_a_host_path_to_where_its_instance_runs_now() {
-    let mut world = World::new();
-    world.one(Command::RaiseLevel { level: 15 }).unwrap();
+    let mut world = World::at_level(15);
     world.use_workers();
     deploy(
         &mut world,
@@ -218,7 +211,7 @@ fn a_goal_with_safe_defaults_is_valid_and_can_restore_its_backups() {
             .unwrap()
             .remove(0);
         assert_eq!(spec.clone().with_safe_defaults(), spec, "{fields}");
-        let mut world = newest();
+        let mut world = World::newest();
         world.one(Command::Apply(spec.into())).unwrap();
         let has_path =
             control_state::query::data::has_own_host_path(&world.kb, &slot(SLOT).service);
@@ -258,7 +251,7 @@ fn link_variables_leave_room_for_the_program_to_start() {
         .clone()
         .map(|it| format!("{{ name: {it}, command: [x], replicas: 0 }}"));
     let links = names.map(|it| format!("{{ from: a, to: {it} }}"));
-    let mut world = newest();
+    let mut world = World::newest();
     let text = format!(
         "apiVersion: weft.dev/v1alpha1\nkind: MeshApplication\nmetadata: {{ name: app }}\nspec:\n  \
          services: [{{ name: a, command: [a] }}, {}]\n  links: [{}]\n",

@@ -37,7 +37,7 @@ fn a_cluster_that_is_lost_after_the_pause_fails_over() {
 
 #[test]
 fn a_cluster_is_stationary_while_nothing_in_it_could_move() {
-    let mut world = newest();
+    let mut world = World::newest();
     let stationary = |world: &World| {
         Vec::from_iter(
             stationary_clusters(&world.kb)
@@ -52,10 +52,7 @@ fn a_cluster_is_stationary_while_nothing_in_it_could_move() {
     assert_eq!(stationary(&world), ["edge"]);
     world.register("edge");
     let other = single("command: [a], constraints: { tier: [edge] }");
-    world
-        .apply(&other.replace("name: app", "name: other"))
-        .unwrap();
-    world.settle();
+    world.deploy(&other.replace("name: app", "name: other"));
     assert_eq!(stationary(&world), [""; 0]);
 }
 
@@ -118,12 +115,7 @@ fn that_a_cluster_was_drained_before_it_was_lost_does_not_say_that_it_is_gone() 
 #[test]
 fn a_service_waits_for_a_lost_cluster_as_long_as_it_tolerates() {
     let mut world = running("command: [x], requests: { cpu: 100m }");
-    let first = world
-        .kb
-        .bindings()
-        .live(&slot("default/app/a#0"))
-        .unwrap()
-        .0;
+    let first = world.live(&slot("default/app/a#0")).0;
     deploy(
         &mut world,
         "command: [x], requests: { cpu: 100m }, tolerationSeconds: 30s",
@@ -133,15 +125,7 @@ fn a_service_waits_for_a_lost_cluster_as_long_as_it_tolerates() {
     assert_eq!(lost_slots((&world.kb, &world.inputs, world.now_ms)), []);
     world.register("cloud");
     world.settle();
-    assert_eq!(
-        world
-            .kb
-            .bindings()
-            .live(&slot("default/app/a#0"))
-            .unwrap()
-            .0,
-        first
-    );
+    assert_eq!(world.live(&slot("default/app/a#0")).0, first);
 
     world.lose("cloud");
     let until_ms = world.now_ms + 30_000;

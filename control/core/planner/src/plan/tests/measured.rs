@@ -29,9 +29,8 @@ pub(super) fn pair(web: &str, link: &str, weights: &str) -> String {
 }
 
 pub(super) fn serving(goal: &str) -> World {
-    let mut world = newest();
-    world.apply(goal).unwrap();
-    world.settle();
+    let mut world = World::newest();
+    world.deploy(goal);
     world
 }
 
@@ -79,7 +78,7 @@ fn the_book_shop_without_rates_reaches_the_placement_of_the_true_ones_within_fiv
     for rate in [250, 84, 83] {
         blind = blind.replace(&format!(", rate: {rate}"), "");
     }
-    let mut world = newest();
+    let mut world = World::newest();
     world.apply(&blind).unwrap();
     world.step_ms = 3_000;
     world.run(20);
@@ -181,12 +180,11 @@ fn the_weights_choose_the_same_cluster_for_an_idle_service_as_for_a_busy_one() {
         ("energy: 5, cost: 1", "fog"),
         ("energy: 1, cost: 5", "cloud"),
     ] {
-        let mut world = newest();
+        let mut world = World::newest();
         world.agent("fog").facts.carbon_g_kwh = 100;
         world.register("fog");
         let goal = pair("requests: { cpu: 250m }", "rate: 0", weights);
-        world.apply(&goal).unwrap();
-        world.settle();
+        world.deploy(&goal);
         for used_milli in [250, 100, 1, 0] {
             let used = &mut figures(&mut world, &service(WEB)).cpu_milli;
             used.insert(name("web"), used_milli);
@@ -201,10 +199,9 @@ fn a_new_replica_goes_to_the_callers_and_to_the_next_cluster_when_theirs_is_full
     let web = "requests: { cpu: 2 }, autoscale: { min: 1, max: 8, cpu: 70% }";
     let weights = "energy: 1, cost: 1, latency: 1, performance: 1";
     for policy in [Policy::Closest, Policy::Balanced] {
-        let mut world = newest();
+        let mut world = World::newest();
         measure_web(&mut world, calls(10_000_000), policy);
-        world.apply(&pair(web, "", weights)).unwrap();
-        world.settle();
+        world.deploy(&pair(web, "", weights));
         for from in 1..5 {
             assert_eq!(clusters(&world, WEB), vec!["edge"; from as usize]);
             let scale = Command::Autoscale {

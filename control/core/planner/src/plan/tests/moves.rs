@@ -46,8 +46,7 @@ fn the_book_shop_moves_to_its_users_without_a_gap() {
         world.join(cluster, facts);
     }
     world.run(2);
-    world.apply(&yaml).unwrap();
-    world.settle();
+    world.deploy(&yaml);
     let page = "shop/bookinfo/productpage";
     assert_eq!(world.backends(page), ["cloud", "cloud"]);
     let nearer = yaml.replace("cost: 8, latency: 1", "cost: 1, latency: 8");
@@ -90,13 +89,11 @@ fn a_drained_cluster_is_emptied_make_before_break_and_stays_empty_until_it_is_us
     assert_ne!(world.backends("default/shop/store"), ["cloud"]);
     assert_eq!(world.backends("default/shop/store").len(), 1);
     let more = SHOP.replace("command: [stock]", "command: [stock]\n      replicas: 3");
-    world.apply(&more).unwrap();
-    world.settle();
+    world.deploy(&more);
     assert_eq!(world.backends("default/shop/stock").len(), 3);
     assert_eq!(world.running("cloud"), 0);
     world.one(Command::UndrainCluster { cluster }).unwrap();
-    world.apply(SHOP).unwrap();
-    world.settle();
+    world.deploy(SHOP);
     assert_eq!(world.backends("default/shop/front"), ["cloud"]);
 }
 

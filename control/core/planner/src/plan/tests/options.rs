@@ -158,16 +158,10 @@ fn only_the_single_instance_of_an_open_service_takes_its_names_for_itself() {
         ),
         ("ports: [{ name: p, port: 80 }]", &[]),
     ] {
-        let mut world = newest();
+        let mut world = World::newest();
         attempt(&mut world, &format!("image: web:1, {fields}")).unwrap();
         world.settle();
-        let cluster = &world
-            .kb
-            .bindings()
-            .live(&service(A).slot(0))
-            .unwrap()
-            .1
-            .cluster;
+        let cluster = &world.live(&service(A).slot(0)).1.cluster;
         let order = control_state::assignment::project(&world.kb, cluster).remove(0);
         assert!(
             matches!(order.want, control_model::assignment::Want::Run(run) if run.own_names == names),
@@ -184,12 +178,9 @@ fn only_the_node_of_a_service_with_the_hosts_network_may_call_its_links() {
     let services =
         "[{ name: a, image: a, hostNetwork: true }, { name: b, image: b, anyPort: true }]";
     let head = "apiVersion: weft.dev/v1alpha1\nkind: MeshApplication\nmetadata: { name: app }";
-    world
-        .apply(&format!(
-            "{head}\nspec: {{ services: {services}, links: all }}"
-        ))
-        .unwrap();
-    world.settle();
+    world.deploy(&format!(
+        "{head}\nspec: {{ services: {services}, links: all }}"
+    ));
     for place in ["fog/n2".to_owned(), world.places("default/app/b").remove(0)] {
         let (cluster, node) = place.split_once('/').unwrap();
         let table = control_state::table::project(&world.kb, &name(cluster), node).unwrap();

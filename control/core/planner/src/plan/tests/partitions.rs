@@ -271,8 +271,7 @@ fn running_instances_move_into_a_partition_that_is_named_later() {
     world.run(2);
     for (partition, place) in [("", "cheap"), ("partition: { zone: north }, ", "north")] {
         let spec = format!("{partition}services: [{}]", service("a", 500, ""));
-        world.apply(&document("app", &spec)).unwrap();
-        world.settle();
+        world.deploy(&document("app", &spec));
         assert_eq!(world.backends("default/app/a"), [place]);
     }
 }

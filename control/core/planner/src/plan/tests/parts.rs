@@ -87,10 +87,7 @@ fn among_many_applications_each_has_its_turn_to_look_for_a_better_place() {
     // One has moved.
     for weights in ["{ latency: 1 }", "{ cost: 1 }"] {
         let goal = SHOP.replace("{ cost: 1 }", weights);
-        world
-            .apply(&goal.replace("name: shop", "name: a03"))
-            .unwrap();
-        world.settle();
+        world.deploy(&goal.replace("name: shop", "name: a03"));
     }
     assert!(!world.kb.bindings().migrations().is_empty());
     // Running instances are left alone for ten minutes.
@@ -181,7 +178,7 @@ fn a_large_application_is_bound_in_turns_with_the_others() {
 
 #[test]
 fn new_measurements_bring_an_application_back_and_stand_in_its_grounds() {
-    let mut world = newest();
+    let mut world = World::newest();
     world.apply(SHOP).unwrap();
     let shop = service("default/shop/front").app();
     let measured = |cpu_milli| {
@@ -215,10 +212,7 @@ fn new_measurements_bring_an_application_back_and_stand_in_its_grounds() {
 fn while_optimisation_is_paused_only_slots_that_must_leave_move() {
     let mut world = shop();
     world.inputs.optimisation = Optimisation::Paused;
-    world
-        .apply(&SHOP.replace("{ cost: 1 }", "{ latency: 1 }"))
-        .unwrap();
-    world.settle();
+    world.deploy(&SHOP.replace("{ cost: 1 }", "{ latency: 1 }"));
     assert!(world.kb.bindings().migrations().is_empty());
     let running = plan(&world.kb, &Inputs::default(), world.now_ms);
     assert!(!running.is_empty());

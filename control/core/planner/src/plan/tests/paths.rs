@@ -34,7 +34,7 @@ fn chain(web: &str, link: &str) -> String {
 
 /// A mesh whose agents and nodes report their paths.
 fn measuring() -> World {
-    let mut world = newest();
+    let mut world = World::newest();
     let agents = world.agents.values_mut();
     for node in agents.flat_map(|it| it.cluster.nodes.values_mut()) {
         (node.report.version, node.report.tunnel_mtu) = ("0.2.0".to_owned(), 1_420);
@@ -44,8 +44,7 @@ fn measuring() -> World {
 
 fn serving(goal: &str) -> World {
     let mut world = measuring();
-    world.apply(goal).unwrap();
-    world.settle();
+    world.deploy(goal);
     world
 }
 
@@ -75,8 +74,7 @@ fn a_new_application_goes_around_a_break() {
     assert_eq!(places(&serving(&chain("", ""))), ["edge", "cloud", "cloud"]);
     let mut world = measuring();
     cut(&mut world, &[("cloud", "edge")]);
-    world.apply(&chain("", "")).unwrap();
-    world.settle();
+    world.deploy(&chain("", ""));
     assert_eq!(places(&world), ["edge", "fog", "cloud"]);
 }
 
@@ -178,12 +176,8 @@ fn a_callee_follows_the_caller_of_another_application() {
   services: [{ name: c, command: [c], constraints: { tier: [edge] } }]\n  links: [{ from: c, to: default/app/a }]\n";
     let mut world = measuring();
     cut(&mut world, &[("cloud", "edge")]);
-    world.apply(caller).unwrap();
-    world.settle();
-    world
-        .apply(&single("command: [a], requests: { cpu: 1 }"))
-        .unwrap();
-    world.settle();
+    world.deploy(caller);
+    world.deploy(&single("command: [a], requests: { cpu: 1 }"));
     assert_eq!(world.backends(A), ["fog"]);
 }
 
@@ -223,12 +217,7 @@ fn one_end_s_word_counts_only_against_an_agent_of_the_first_release() {
             node.rtt_us.clear();
             version.clone_into(&mut node.version);
         }
-        let command = Command::Report {
-            cluster: name("edge"),
-            session: world.agent("edge").session,
-            report: Box::new(report),
-        };
-        world.one(command).unwrap();
+        world.report_as("edge", report);
         world.run(1);
         assert_eq!(is_broken(&world, "cloud", "edge"), version.is_empty());
     }
@@ -240,13 +229,8 @@ fn a_stranded_caller_blocks_neither_an_update_nor_a_failover() {
     let mut world = serving(&goal);
     cut(&mut world, &[("cloud", "edge"), ("fog", "edge")]);
     world.run(LASTING);
-    world.apply(&goal.replace("[w]", "[w2]")).unwrap();
-    world.settle();
-    let (_, live) = world
-        .kb
-        .bindings()
-        .live(&slot("default/app/web#0"))
-        .unwrap();
+    world.deploy(&goal.replace("[w]", "[w2]"));
+    let (_, live) = world.live(&slot("default/app/web#0"));
     assert_eq!(live.template.command, ["w2"]);
     world.lose("cloud");
     world.settle();
@@ -261,11 +245,6 @@ fn shared(web: &str) -> String {
 }
 
 const INLAND: &str = "constraints: { tier: [cloud, fog] }";
-
-fn drain(world: &mut World, cluster: &str) {
-    let cluster = name(cluster);
-    world.one(Command::DrainCluster { cluster }).unwrap();
-}
 
 #[test]
 fn a_caller_that_reached_only_the_lost_cluster_does_not_keep_a_service_down() {
@@ -305,7 +284,7 @@ fn a_service_with_users_fails_over_although_its_only_caller_is_cut_off() {
 
 #[test]
 fn a_failover_and_a_drain_prefer_a_dearer_cluster_that_all_callers_reach() {
-    let events: [fn(&mut World, &str); 2] = [World::lose, drain];
+    let events: [fn(&mut World, &str); 2] = [World::lose, World::drain];
     for (case, event) in events.into_iter().enumerate() {
         let mut world = serving(&shared(&format!("{INLAND}, pinned: true")));
         world.join("dear", facts(Tier::Cloud, 70_000));
@@ -329,7 +308,7 @@ fn a_stranded_caller_does_not_block_a_drain() {
         let mut world = serving(&shared(web));
         cut(&mut world, &[("cloud", "edge"), ("fog", "edge")]);
         world.run(LASTING);
-        drain(&mut world, "cloud");
+        world.drain("cloud");
         world.run(LASTING);
         assert_eq!(places(&world), ["edge", "fog", "fog"], "{web}");
         assert_eq!(world.running("cloud"), 0, "{web}");
@@ -340,7 +319,7 @@ fn a_stranded_caller_does_not_block_a_drain() {
 fn a_drain_breaks_no_link_that_works() {
     let mut world = serving(&shared(INLAND));
     cut(&mut world, &[("fog", "edge")]);
-    drain(&mut world, "cloud");
+    world.drain("cloud");
     world.run(LASTING);
     assert_eq!(world.backends(WEB), ["cloud"]);
 }
@@ -353,7 +332,7 @@ fn a_drained_caller_keeps_the_last_replica_that_it_reaches_behind_closest() {
     world.run(2);
     let pairs = [("cloud", "edge"), ("cloud", "edge2"), ("fog", "edge2")];
     cut(&mut world, &pairs);
-    drain(&mut world, "edge");
+    world.drain("edge");
     world.run(LASTING);
     assert!(
         !world
@@ -477,16 +456,14 @@ fn a_path_that_is_not_measured_yet_is_waited_for_but_not_for_ever() {
 #[test]
 fn below_its_level_the_state_holds_nothing_of_paths() {
     let [plain, reporting] = [false, true].map(|has_paths| {
-        let mut world = World::new();
-        world.one(Command::RaiseLevel { level: 11 }).unwrap();
+        let mut world = World::at_level(11);
         if has_paths {
             world.impair("cloud", "edge", UdpBlocked);
             let report = &mut world.agent("edge").cluster.node("n1").report;
             (report.version, report.tunnel_mtu) = ("0.2.0".to_owned(), 1_420);
             report.path_mtu.insert(1, 1_280);
         }
-        world.apply(&chain("", "bandwidth: 8Mbps")).unwrap();
-        world.settle();
+        world.deploy(&chain("", "bandwidth: 8Mbps"));
         let grounds = capture(&world.kb, world.now_ms);
         serde_json::to_string(&(&world.kb, grounds)).unwrap()
     });

@@ -142,7 +142,7 @@ fn an_update_in_a_full_cluster_stops_first_only_if_no_node_comes() {
             had_gap |= place(&world, "app").is_empty();
         }
         let slot = slot("default/app/a#0");
-        let (_, live) = world.kb.bindings().live(&slot).unwrap();
+        let (_, live) = world.live(&slot);
         assert!(
             world.kb.applications().is_current(&slot.service, live),
             "{wait:?}"
@@ -232,7 +232,7 @@ fn a_user_moves_nothing_to_a_full_cluster() {
     deploy(&mut world, "second", "");
     let slot = slot("default/first/a#0");
     let refusal = world.refusal(Command::StartMigration(Box::new(StartMigration {
-        source: world.kb.bindings().live(&slot).unwrap().0,
+        source: world.live(&slot).0,
         slot,
         to: name("c2"),
         session: world.agents[&name("c2")].session,

@@ -59,7 +59,7 @@ fn addresses(world: &World, caller: &str, host: &str) -> usize {
 
 /// A service's entry in the table of `caller`'s node.
 fn entry(world: &World, caller: &str, callee: &str) -> Option<netmanager_table::Service> {
-    let (_, binding) = world.kb.bindings().live(&service(caller).slot(0)).unwrap();
+    let (_, binding) = world.live(&service(caller).slot(0));
     let table = table::project(&world.kb, &binding.cluster, &binding.node).unwrap();
     let may_call = |it: &netmanager_table::Service| {
         it.callers
@@ -158,7 +158,7 @@ fn an_unready_instance_takes_no_calls_beside_a_ready_one_or_in_a_planned_gap() {
             PROJECT,
             &[("a", &format!("{CHECKED}, {fields}"))],
         );
-        let epoch = world.kb.bindings().live(&service(A).slot(0)).unwrap().0;
+        let epoch = world.live(&service(A).slot(0)).0;
         world.agent("cloud").loaded.insert((A.to_owned(), epoch));
         world.agent("cloud").loads.insert(A.to_owned());
         apply(
@@ -224,7 +224,7 @@ fn a_network_links_and_names_the_services_of_its_namespace_for_as_long_as_they_a
         PROJECT,
         &[("a", "networks: [{ name: front }]"), ("db", "")],
     );
-    let epoch = world.kb.bindings().live(&service(A).slot(0)).unwrap().0;
+    let epoch = world.live(&service(A).slot(0)).0;
     let blog = ("default/blog", "project: blog");
     apply(
         &mut world,
@@ -261,10 +261,7 @@ fn a_network_links_and_names_the_services_of_its_namespace_for_as_long_as_they_a
         (addresses(&world, A, "web"), entry(&world, A, WEB)),
         (0, None)
     );
-    assert_eq!(
-        world.kb.bindings().live(&service(A).slot(0)).unwrap().0,
-        epoch
-    );
+    assert_eq!(world.live(&service(A).slot(0)).0, epoch);
 }
 
 #[test]
@@ -282,7 +279,7 @@ fn a_neighbour_whose_name_the_callers_project_has_too_is_found_by_its_containers
 }
 
 fn epoch_of(world: &World, slot_name: &str) -> u64 {
-    world.kb.bindings().live(&slot(slot_name)).unwrap().0
+    world.live(&slot(slot_name)).0
 }
 
 #[test]
@@ -369,16 +366,7 @@ fn an_instance_that_never_passes_its_probe_can_be_moved() {
     }
     let fields = "readiness: { tcpSocket: { port: 80 } }, failOpen: true";
     apply(&mut world, PROJECT, &[("a", fields)]);
-    let cluster = |world: &World| {
-        world
-            .kb
-            .bindings()
-            .live(&service(A).slot(0))
-            .unwrap()
-            .1
-            .cluster
-            .clone()
-    };
+    let cluster = |world: &World| world.live(&service(A).slot(0)).1.cluster.clone();
     let to = name(if cluster(&world) == name("fog") {
         "cloud"
     } else {

@@ -8,12 +8,11 @@ const USERS: &str = "ingress: [{ cluster: edge, rate: 5 }]";
 
 /// A mesh whose edge is cheapest, and runs the application.
 fn at_the_edge(goal: &str) -> World {
-    let mut world = newest();
+    let mut world = World::newest();
     world.agent("edge").facts.cpu_price_ueur_h = 10_000;
     world.register("edge");
     world.run(1);
-    world.apply(goal).unwrap();
-    world.settle();
+    world.deploy(goal);
     assert!(!instances(&mut world).is_empty());
     assert_eq!(world.running("cloud") + world.running("fog"), 0);
     world

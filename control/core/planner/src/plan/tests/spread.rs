@@ -28,8 +28,7 @@ fn thrifty(web: &str) -> String {
 
 /// Applies a goal and returns the sorted clusters of its ready replicas.
 fn apply(world: &mut World, goal: &str) -> Vec<String> {
-    world.apply(goal).unwrap();
-    world.settle();
+    world.deploy(goal);
     clusters(world)
 }
 
@@ -63,7 +62,7 @@ fn replicas_that_request_little_or_no_cpu_spread_and_stay() {
         wide("replicas: 3") + "  weights: { cost: 1 }\n",
         wide("replicas: 3") + "  links: [{ from: web, to: web }]\n",
     ] {
-        let mut world = newest();
+        let mut world = World::newest();
         for (cluster, price) in [("fog", 5_000), ("edge", 9_000)] {
             world.agent(cluster).facts.memory_price_ueur_h = price;
             world.register(cluster);
@@ -76,7 +75,7 @@ fn replicas_that_request_little_or_no_cpu_spread_and_stay() {
 
 #[test]
 fn a_replica_without_a_cluster_of_its_own_waits_for_one() {
-    let mut world = newest();
+    let mut world = World::newest();
     let placed = apply(&mut world, &thrifty("replicas: 4, spread: cluster"));
     assert_eq!(placed, ["cloud", "edge", "fog"]);
     assert_eq!(
@@ -94,14 +93,14 @@ fn a_replica_without_a_cluster_of_its_own_waits_for_one() {
 
 #[test]
 fn a_user_cannot_move_a_replica_to_the_cluster_of_another() {
-    let mut world = newest();
+    let mut world = World::newest();
     apply(&mut world, &thrifty("replicas: 2, spread: cluster"));
     let (first, second) = (service(WEB).slot(0), service(WEB).slot(1));
     let command = request_move(&world.kb, &first, &name("edge"), world.now_ms);
     let Ok(Command::StartMigration(mut start)) = command else {
         panic!("{command:?}");
     };
-    start.to = world.kb.bindings().live(&second).unwrap().1.cluster.clone();
+    start.to = world.live(&second).1.cluster.clone();
     start.session = world.kb.clusters()[&start.to].session;
     let refusal = world.refusal(Command::StartMigration(start)).to_string();
     assert!(refusal.contains("spread: cluster"), "{refusal}");
@@ -110,7 +109,7 @@ fn a_user_cannot_move_a_replica_to_the_cluster_of_another() {
 #[test]
 fn the_second_copy_of_an_update_does_not_count() {
     for (spread, replicas) in [("cluster", 3), ("node", 6)] {
-        let mut world = newest();
+        let mut world = World::newest();
         let goal = thrifty(&format!("replicas: {replicas}, spread: {spread}"));
         let before = apply(&mut world, &goal);
         assert_eq!(before.len(), replicas);
@@ -124,7 +123,7 @@ fn the_second_copy_of_an_update_does_not_count() {
 
 #[test]
 fn running_replicas_part_when_spread_is_added_and_none_is_stopped_for_it() {
-    let mut world = newest();
+    let mut world = World::newest();
     assert_eq!(apply(&mut world, &thrifty("replicas: 4")), ["cloud"; 4]);
     let parted = apply(&mut world, &thrifty("replicas: 4, spread: cluster"));
     assert_eq!(parted, ["cloud", "cloud", "edge", "fog"]);
@@ -138,7 +137,7 @@ fn running_replicas_part_when_spread_is_added_and_none_is_stopped_for_it() {
 
 #[test]
 fn a_cluster_gets_as_many_replicas_as_it_has_ready_nodes() {
-    let mut world = newest();
+    let mut world = World::newest();
     let nodes = &mut world.agent("fog").cluster.nodes;
     nodes.get_mut("n2").unwrap().alive = false;
     world.run(2);
@@ -152,7 +151,7 @@ fn a_cluster_gets_as_many_replicas_as_it_has_ready_nodes() {
 
 #[test]
 fn a_node_that_is_away_costs_only_its_own_replica_its_place() {
-    let mut world = newest();
+    let mut world = World::newest();
     let placed = apply(&mut world, &thrifty("replicas: 2, spread: node"));
     assert_eq!(placed, ["cloud"; 2]);
     assert_rests(&mut world);
@@ -171,7 +170,7 @@ fn adding_spread_over_nodes_replaces_the_instances_and_tells_the_agent() {
         all.map(|it| matches!(it.want, Want::Run(run) if run.spread.is_some()))
             .collect()
     };
-    let mut world = newest();
+    let mut world = World::newest();
     apply(&mut world, &thrifty("replicas: 2"));
     assert_eq!(spread_flags(&world), [false].into());
     let epoch = world.kb.meta().next_epoch();
@@ -183,7 +182,7 @@ fn adding_spread_over_nodes_replaces_the_instances_and_tells_the_agent() {
 
 /// Three replicas that started while two of the three hosts of `site` were down.
 fn piled(fields: &str, spreads: bool) -> World {
-    let mut world = newest();
+    let mut world = World::newest();
     world.join_with("site", facts(Tier::Edge, 90_000), 3);
     for (name, node) in &mut world.agent("site").cluster.nodes {
         (node.alive, node.report.host.spreads) = (name == "n1", spreads);
@@ -231,11 +230,7 @@ fn piled_replicas_stay_if_a_restart_is_unwanted_or_of_no_use() {
 fn a_host_that_cannot_start_a_replica_is_tried_once_an_hour() {
     let mut world = piled("", true);
     for instance in 0..3 {
-        let (epoch, _) = world
-            .kb
-            .bindings()
-            .live(&service(WEB).slot(instance))
-            .unwrap();
+        let (epoch, _) = world.live(&service(WEB).slot(instance));
         world.agent("site").loaded.insert((WEB.to_owned(), epoch));
     }
     world.agent("site").loads.insert(WEB.to_owned());
@@ -263,7 +258,7 @@ fn a_replica_that_lands_beside_its_siblings_again_is_not_restarted_over_and_over
 #[test]
 fn replicas_do_not_share_a_clusters_only_host_while_another_is_free() {
     for (requests, is_late) in [("250m", false), ("250m", true), ("10m", true)] {
-        let mut world = newest();
+        let mut world = World::newest();
         world.join_with("cheap", facts(Tier::Fog, 45_000), 1);
         world.join_with("dear", facts(Tier::Edge, 140_000), 1);
         world.run(2);

@@ -3,18 +3,9 @@
 use control_model::{goal::Writers, placement::Stay};
 use control_state::{assignment, query::fencing};
 
-use super::*;
+use super::{measured::serving, *};
 
 const FRONT: &str = "default/shop/front";
-
-fn shop(goal: &str) -> World {
-    let mut world = World::new();
-    let level = control_model::feature::LEVEL;
-    world.one(Command::RaiseLevel { level }).unwrap();
-    world.apply(goal).unwrap();
-    world.settle();
-    world
-}
 
 fn migrate(world: &mut World, slot_name: &str, to: &str) {
     let command = request_move(&world.kb, &slot(slot_name), &name(to), world.now_ms);
@@ -29,7 +20,7 @@ fn stay(world: &World, name: &str) -> Option<Stay> {
 
 #[test]
 fn an_instance_that_a_user_moved_stays_until_its_own_goals_change() {
-    let mut world = shop(SHOP);
+    let mut world = serving(SHOP);
     migrate(&mut world, "default/shop/front#0", "fog");
     assert_eq!(stay(&world, FRONT), Some(Stay::ByHand));
     let other = SHOP.replace(
@@ -38,8 +29,7 @@ fn an_instance_that_a_user_moved_stays_until_its_own_goals_change() {
     );
     let newer = other.replace("command: [front]", "command: [front, --new]");
     for goal in [&other, &newer] {
-        world.apply(goal).unwrap();
-        world.settle();
+        world.deploy(goal);
         assert_eq!(world.backends(FRONT), ["fog"]);
     }
     // A better place that appears later makes no difference either.
@@ -51,8 +41,7 @@ fn an_instance_that_a_user_moved_stays_until_its_own_goals_change() {
         "[front, --new]",
         "[front, --new]\n      constraints: { tier: [cloud, fog] }",
     );
-    world.apply(&own).unwrap();
-    world.settle();
+    world.deploy(&own);
     assert_eq!(world.backends(FRONT), ["cloud"]);
     assert_eq!(stay(&world, FRONT), None);
 }
@@ -60,7 +49,7 @@ fn an_instance_that_a_user_moved_stays_until_its_own_goals_change() {
 #[test]
 fn a_drained_cluster_gives_up_what_a_user_moved_there_and_what_is_pinned() {
     for goal in [SHOP.to_owned(), pinned()] {
-        let mut world = shop(&goal);
+        let mut world = serving(&goal);
         migrate(&mut world, "default/shop/front#0", "fog");
         assert!(stay(&world, FRONT).is_some());
         let cluster = name("fog");
@@ -76,18 +65,14 @@ fn pinned() -> String {
 
 #[test]
 fn a_pinned_instance_moves_for_no_goal_and_its_explanation_says_so() {
-    let mut world = shop(&pinned());
+    let mut world = serving(&pinned());
     assert_eq!(world.backends(FRONT), ["cloud"]);
     let nearer = pinned().replace("{ cost: 1 }", "{ latency: 1 }");
-    world.apply(&nearer).unwrap();
-    world.settle();
+    world.deploy(&nearer);
     assert_eq!(world.backends(FRONT), ["cloud"]);
     assert_eq!(stay(&world, FRONT), Some(Stay::Pinned));
     // Without it, it goes: the goal was worth a move.
-    world
-        .apply(&SHOP.replace("{ cost: 1 }", "{ latency: 1 }"))
-        .unwrap();
-    world.settle();
+    world.deploy(&SHOP.replace("{ cost: 1 }", "{ latency: 1 }"));
     assert_eq!(world.backends(FRONT), ["edge"]);
 }
 
@@ -96,21 +81,16 @@ fn a_service_gets_one_writer_and_many_again_and_its_copies_never_overlap() {
     // World checks in each step that there are never two of the store.
     let many = SHOP.replace("      writers: one\n", "");
     assert_ne!(many, SHOP);
-    let mut world = shop(&many);
+    let mut world = serving(&many);
     for (goal, writers) in [(SHOP, Writers::One), (many.as_str(), Writers::Many)] {
-        world.apply(goal).unwrap();
-        world.settle();
+        world.deploy(goal);
         assert!(
             world.quiet_migrations(),
             "{:?}",
             world.kb.bindings().migrations()
         );
         assert_eq!(world.backends("default/shop/store"), ["cloud"]);
-        let (_, live) = world
-            .kb
-            .bindings()
-            .live(&slot("default/shop/store#0"))
-            .unwrap();
+        let (_, live) = world.live(&slot("default/shop/store#0"));
         assert_eq!(live.template.writers, writers);
         assert_eq!(world.running("cloud"), 3);
     }
@@ -123,19 +103,12 @@ fn one_writer_is_updated_where_there_is_no_room_for_two() {
         "writers: one",
         "writers: one\n      constraints: { tier: [cloud] }",
     );
-    let mut world = shop(&large);
+    let mut world = serving(&large);
     let alone = world.agent("cloud").cluster.nodes.values_mut().skip(1);
     alone.for_each(|node| node.report.cpu_milli = 1_000);
     world.run(2);
-    world
-        .apply(&large.replace("[store]", "[store, --new]"))
-        .unwrap();
-    world.settle();
-    let (_, live) = world
-        .kb
-        .bindings()
-        .live(&slot("default/shop/store#0"))
-        .unwrap();
+    world.deploy(&large.replace("[store]", "[store, --new]"));
+    let (_, live) = world.live(&slot("default/shop/store#0"));
     assert_eq!(live.template.command, ["store", "--new"]);
 }
 
@@ -148,23 +121,13 @@ fn a_slow_starter_starts_once_and_is_updated_without_a_gap() {
     }
     world.apply(SHOP).unwrap();
     world.run(5);
-    let first = world
-        .kb
-        .bindings()
-        .live(&slot("default/shop/front#0"))
-        .unwrap()
-        .0;
+    let first = world.live(&slot("default/shop/front#0")).0;
     world.run(80);
     let done = |world: &mut World| {
         world.agent("cloud").loads.clear();
         world.settle();
         world.agent("cloud").loads.insert(front());
-        world
-            .kb
-            .bindings()
-            .live(&slot("default/shop/front#0"))
-            .unwrap()
-            .0
+        world.live(&slot("default/shop/front#0")).0
     };
     assert_eq!(done(&mut world), first);
     world.agent("cloud").loaded.insert((front(), first));
@@ -182,28 +145,15 @@ fn a_slow_starter_starts_once_and_is_updated_without_a_gap() {
 #[test]
 fn an_instance_that_its_own_probe_takes_out_of_the_traffic_is_left_where_it_is() {
     let probed = "command: [front]\n      readiness: { exec: { command: [ok] } }";
-    let mut world = shop(&SHOP.replace("command: [front]", probed));
-    let first = world
-        .kb
-        .bindings()
-        .live(&slot("default/shop/front#0"))
-        .unwrap()
-        .0;
+    let mut world = serving(&SHOP.replace("command: [front]", probed));
+    let first = world.live(&slot("default/shop/front#0")).0;
     world.agent("cloud").mute.insert(FRONT.to_owned());
     world.run(60);
     assert_eq!(world.backends(FRONT), Vec::<String>::new());
     world.agent("cloud").mute.clear();
     world.settle();
     assert_eq!(world.backends(FRONT), ["cloud"]);
-    assert_eq!(
-        world
-            .kb
-            .bindings()
-            .live(&slot("default/shop/front#0"))
-            .unwrap()
-            .0,
-        first
-    );
+    assert_eq!(world.live(&slot("default/shop/front#0")).0, first);
 }
 
 #[test]
@@ -211,13 +161,8 @@ fn an_update_that_never_answers_is_given_up_after_its_time_and_says_why() {
     let brief = "command: [front]\n      startupSeconds: 120";
     let brief = SHOP.replace("command: [front]", brief);
     for (seconds, goal) in [(600, SHOP), (120, brief.as_str())] {
-        let mut world = shop(goal);
-        let first = world
-            .kb
-            .bindings()
-            .live(&slot("default/shop/front#0"))
-            .unwrap()
-            .0;
+        let mut world = serving(goal);
+        let first = world.live(&slot("default/shop/front#0")).0;
         let cloud = world.agent("cloud");
         cloud.loaded.insert((FRONT.to_owned(), first));
         cloud.loads.insert(FRONT.to_owned());
@@ -250,8 +195,8 @@ fn an_instance_has_the_time_to_end_that_its_goal_gives_it_also_when_its_lease_en
         ("", 30_000, 5_000),
         ("\n      terminationGracePeriodSeconds: 60", 60_000, 60_000),
     ] {
-        let mut world = shop(&SHOP.replace("writers: one", &format!("writers: one{given}")));
-        let epoch = world.kb.bindings().live(&store).unwrap().0;
+        let mut world = serving(&SHOP.replace("writers: one", &format!("writers: one{given}")));
+        let epoch = world.live(&store).0;
         let orders = assignment::project(&world.kb, &name("cloud"));
         let order = orders.iter().find(|it| it.id == store.at(epoch)).unwrap();
         assert_eq!(order.grace_ms, stop_ms);
@@ -286,14 +231,10 @@ fn an_instance_has_the_time_to_end_that_its_goal_gives_it_also_when_its_lease_en
 
 #[test]
 fn who_leaves_a_drained_cluster_goes_on_to_the_next_where_one_refuses_it() {
-    let mut world = shop(SHOP);
+    let mut world = serving(SHOP);
     assert_eq!(world.backends(FRONT), ["cloud"]);
     world.agent("fog").refuses.insert(FRONT.to_owned());
-    world
-        .one(Command::DrainCluster {
-            cluster: name("cloud"),
-        })
-        .unwrap();
+    world.drain("cloud");
     let drained_ms = world.now_ms;
     world.settle();
     assert_eq!(world.backends(FRONT), ["edge"]);
@@ -309,11 +250,11 @@ fn a_version_that_never_got_ready_in_its_only_cluster_gives_way_to_the_next() {
     world.step_ms = 20_000;
     run(&mut world, 90);
     let web = slot("default/web/a#0");
-    let (stuck, _) = world.kb.bindings().live(&web).unwrap();
+    let (stuck, _) = world.live(&web);
     apply(&mut world, ("web", 0), 100, ", env: { FIXED: yes }");
     world.step_ms = 1_000;
     run(&mut world, 10);
-    assert_ne!(world.kb.bindings().live(&web).unwrap().0, stuck);
+    assert_ne!(world.live(&web).0, stuck);
     world.agent("c1").mute.clear();
     run(&mut world, 20);
     assert_eq!(place(&world, "web"), "c1");

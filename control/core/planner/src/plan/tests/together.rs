@@ -16,17 +16,9 @@ spec:
   weights: { cost: 1 }
 "#;
 
-fn world() -> World {
-    let mut world = World::new();
-    let level = control_model::feature::LEVEL;
-    world.one(Command::RaiseLevel { level }).unwrap();
-    world
-}
-
 fn pair() -> World {
-    let mut world = world();
-    world.apply(PAIR).unwrap();
-    world.settle();
+    let mut world = World::newest();
+    world.deploy(PAIR);
     assert_eq!(places(&world), [["cloud"], ["cloud"]]);
     world
 }
@@ -132,13 +124,12 @@ fn a_drain_does_not_wait_for_a_slot_whose_partner_was_refused() {
 
 #[test]
 fn a_group_of_moves_is_carried_out_to_its_end_a_few_at_a_time() {
-    let mut world = world();
+    let mut world = World::newest();
     let many = SHOP.replace(
         "command: [stock]",
         "command: [stock]\n      policies: [balanced]\n      replicas: 6",
     );
-    world.apply(&many).unwrap();
-    world.settle();
+    world.deploy(&many);
     world
         .apply(&many.replace("{ cost: 1 }", "{ latency: 1 }"))
         .unwrap();
@@ -165,23 +156,18 @@ fn a_group_of_moves_is_carried_out_to_its_end_a_few_at_a_time() {
         assert!(!commands.iter().any(is_new), "{commands:?}");
     }
     for (slot, to) in decided {
-        assert_eq!(
-            world.kb.bindings().live(&slot).unwrap().1.cluster,
-            to,
-            "{slot}"
-        );
+        assert_eq!(world.live(&slot).1.cluster, to, "{slot}");
     }
 }
 
 #[test]
 fn a_planned_placement_is_dropped_with_a_reason_when_its_place_is_lost() {
-    let mut world = world();
+    let mut world = World::newest();
     let many = SHOP.replace(
         "command: [stock]",
         "command: [stock]\n      policies: [balanced]\n      replicas: 6",
     );
-    world.apply(&many).unwrap();
-    world.settle();
+    world.deploy(&many);
     let cluster = name("cloud");
     world.one(Command::DrainCluster { cluster }).unwrap();
     world.run(2);

@@ -28,24 +28,14 @@ fn serving(fields: &str, bytes: u64) -> World {
     }
     deploy(&mut world, &format!("{DB}, {fields}"));
     let volumes = vec![VolumeReport {
-        copy: Default::default(),
-        id: VolumeId::of(&slot(SLOT), &name("data")),
-        bytes,
         node: "n1".to_owned(),
-        backup: None,
+        ..VolumeReport::new(VolumeId::of(&slot(SLOT), &name("data")), bytes)
     }];
     let cluster = data::data_of(&world.kb, &slot(SLOT))
         .unwrap()
         .cluster
         .clone();
-    let session = world.kb.clusters()[&cluster].session;
-    world
-        .one(Command::ReportVolumes {
-            cluster,
-            session,
-            volumes,
-        })
-        .unwrap();
+    world.report_volumes(cluster.as_str(), volumes);
     world
 }
 
@@ -160,7 +150,10 @@ fn every_failure_before_the_commit_returns_to_the_source() {
 
 #[test]
 fn no_byte_goes_to_a_cluster_that_a_constraint_rules_out() {
-    let region = newest().kb.clusters()[&name("cloud")].facts.region.clone();
+    let region = World::newest().kb.clusters()[&name("cloud")]
+        .facts
+        .region
+        .clone();
     let mut world = serving(&format!("constraints: {{ residency: [{region}] }}"), 4_096);
     world.agent("edge").facts.region = "elsewhere".to_owned();
     world.accept_facts("edge");

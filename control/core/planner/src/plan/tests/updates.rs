@@ -148,11 +148,7 @@ fn members_with_volumes_restart_and_move_one_at_a_time() {
     let mut world = running(&format!(
         "command: [old], replicas: 3, requests: {{ cpu: 100m }}, {VOLUME}"
     ));
-    world
-        .one(Command::Restart {
-            service: service(A),
-        })
-        .unwrap();
+    world.restart(A);
     let seen = watch(&mut world, 60);
     assert_eq!((seen.least_ready, seen.most_running), (2, 3));
     let mut bindings = world.kb.bindings().values().flat_map(|it| it.values());
@@ -168,9 +164,8 @@ fn members_that_call_each_other_surge_one_at_a_time() {
     let goal = |program| {
         single(&format!("command: [{program}], replicas: 3")) + "  links: [{ from: a, to: a }]\n"
     };
-    let mut world = newest();
-    world.apply(&goal("old")).unwrap();
-    world.settle();
+    let mut world = World::newest();
+    world.deploy(&goal("old"));
     world.apply(&goal("new")).unwrap();
     assert_eq!(watch(&mut world, 60).most_running, 4);
     assert_eq!(programs(&world), ["new"; 3]);
@@ -186,11 +181,7 @@ fn no_member_stops_while_another_is_away() {
     world.settle();
     world.lose("edge");
     let ready = world.backends(A).len();
-    world
-        .one(Command::Restart {
-            service: service(A),
-        })
-        .unwrap();
+    world.restart(A);
     assert_eq!(watch(&mut world, 30).least_ready, ready);
     let view = View::new(&world.kb, world.now_ms);
     let delay = update_delay(&world.kb, &view, &slot("default/app/a#1"), world.now_ms);
@@ -286,7 +277,7 @@ fn an_update_from_a_drained_node_is_not_stuck_while_room_is_being_freed() {
     world.apply(&one).unwrap();
     world.run(3);
     let first = slot("default/app/a#0");
-    let node = format!("edge/{}", world.kb.bindings().live(&first).unwrap().1.node);
+    let node = format!("edge/{}", world.live(&first).1.node);
     let (node, data) = (node.parse().unwrap(), NodeData::Keep);
     world.one(Command::DrainNode { node, data }).unwrap();
     let view = View::new(&world.kb, world.now_ms);
@@ -350,10 +341,7 @@ fn nothing_stops_for_a_version_that_will_not_fit_on_its_node() {
         "requests: { cpu: 2 }, nodeSelector: { disk: fast }",
     ] {
         let mut world = on_workers();
-        world
-            .apply(&goal("command: [old], requests: { cpu: 2 }"))
-            .unwrap();
-        world.settle();
+        world.deploy(&goal("command: [old], requests: { cpu: 2 }"));
         if change.contains("nodeSelector") {
             let own = world.places(A).remove(0);
             let other = world
@@ -394,7 +382,7 @@ fn an_update_gives_up_on_an_instance_that_never_ends() {
 #[test]
 fn an_update_does_not_wait_for_room_that_its_constraints_rule_out() {
     let at_edge = "requests: { cpu: 3 }, constraints: { tier: [edge] }";
-    let mut world = newest();
+    let mut world = World::newest();
     world.join_with("small", facts(Tier::Edge, 1_000), 1);
     world.lose("edge");
     world.run(3);
@@ -431,15 +419,8 @@ fn a_user_goes_back_to_the_last_version_that_worked_or_a_named_one() {
         version,
     };
     world.run(30);
-    world
-        .apply(&single("command: [missing], replicas: 2"))
-        .unwrap();
-    world.settle();
-    world
-        .one(Command::Restart {
-            service: service(A),
-        })
-        .unwrap();
+    world.deploy(&single("command: [missing], replicas: 2"));
+    world.restart(A);
     world.run(30);
     world.one(back(None)).unwrap();
     assert_eq!(watch(&mut world, 30).least_ready, 2);
@@ -485,8 +466,7 @@ fn the_history_is_bounded_and_keeps_the_fallback() {
 
 #[test]
 fn an_update_that_failed_before_the_upgrade_is_undone_when_it_fails_again() {
-    let mut world = World::new();
-    world.one(Command::RaiseLevel { level: 11 }).unwrap();
+    let mut world = World::at_level(11);
     for program in ["old", "crash"] {
         let fields = format!(
             "command: [{program}], replicas: 2, requests: {{ cpu: 100m }}, startupSeconds: 5"
@@ -504,14 +484,7 @@ fn an_update_that_failed_before_the_upgrade_is_undone_when_it_fails_again() {
 #[test]
 fn a_rollback_during_the_trial_keeps_the_instance_that_works() {
     let mut world = updating("replicas: 1", "late");
-    let epoch = |world: &World| {
-        world
-            .kb
-            .bindings()
-            .live(&slot("default/app/a#0"))
-            .unwrap()
-            .0
-    };
+    let epoch = |world: &World| world.live(&slot("default/app/a#0")).0;
     let before = epoch(&world);
     world.run(2);
     let (service, version) = (service(A), None);
@@ -602,7 +575,7 @@ fn replicas_that_were_added_during_a_trial_get_the_version_that_passes_it() {
     world.run(7);
     scale(&mut world, 4);
     world.step();
-    let (_, added) = world.kb.bindings().live(&slot("default/app/a#3")).unwrap();
+    let (_, added) = world.live(&slot("default/app/a#3"));
     assert_eq!(added.template.command, ["new"]);
     world.run(20);
     assert_eq!(programs(&world), ["new"; 4]);

@@ -17,7 +17,7 @@ fn stream(app: &str, web: &str, bandwidth: &str) -> String {
 
 /// A mesh with free egress, in which one cluster has an uplink of 100Mbps.
 fn limited(cluster: &str) -> World {
-    let mut world = newest();
+    let mut world = World::newest();
     for each in ["cloud", "fog", "edge"] {
         let facts = &mut world.agent(each).facts;
         facts.egress_price_ueur_gib = 0;
@@ -55,8 +55,7 @@ fn a_link_that_no_uplink_carries_is_refused_in_numbers_until_there_is_room() {
     let mut world = limited("edge");
     let inland = "constraints: { tier: [cloud] }";
     for (app, web) in [("a", inland), ("b", "pinned: true"), ("c", inland)] {
-        world.apply(&stream(app, web, "60Mbps")).unwrap();
-        world.settle();
+        world.deploy(&stream(app, web, "60Mbps"));
     }
     let moved = request_move(
         &world.kb,
@@ -82,8 +81,7 @@ fn a_link_that_no_uplink_carries_is_refused_in_numbers_until_there_is_room() {
 #[test]
 fn each_replica_books_its_share() {
     let mut world = limited("edge");
-    world.apply(&stream("a", "replicas: 3", "150Mbps")).unwrap();
-    world.settle();
+    world.deploy(&stream("a", "replicas: 3", "150Mbps"));
     assert_eq!(webs(&world, "a"), ["cloud", "cloud", "edge"]);
 }
 
@@ -95,8 +93,7 @@ fn a_running_instance_that_outgrows_an_uplink_moves_or_is_named() {
     ] {
         let mut world = limited("edge");
         for bandwidth in ["60Mbps", "200Mbps"] {
-            world.apply(&stream("a", web, bandwidth)).unwrap();
-            world.settle();
+            world.deploy(&stream("a", web, bandwidth));
         }
         assert_eq!(webs(&world, "a"), [cluster]);
         let app = "default/a".parse().unwrap();

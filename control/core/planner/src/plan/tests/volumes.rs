@@ -30,26 +30,8 @@ fn copies(world: &World) -> Vec<(&str, VolumeState)> {
 
 fn list(world: &mut World, cluster: &str, bytes: Option<u64>) {
     let id = VolumeId::of(&slot(SLOT), &name("data"));
-    let command = Command::ReportVolumes {
-        cluster: name(cluster),
-        session: world.agent(cluster).session,
-        volumes: bytes
-            .map(|bytes| VolumeReport {
-                copy: Default::default(),
-                backup: None,
-                id,
-                bytes,
-                node: String::new(),
-            })
-            .into_iter()
-            .collect(),
-    };
-    world.one(command).unwrap();
-}
-
-fn drain(world: &mut World, cluster: &str) {
-    let cluster = name(cluster);
-    world.one(Command::DrainCluster { cluster }).unwrap();
+    let volume = bytes.map(|bytes| VolumeReport::new(id, bytes));
+    world.report_volumes(cluster, Vec::from_iter(volume));
 }
 
 fn abandon(to: &str) -> Command {
@@ -79,15 +61,11 @@ fn a_drain_leaves_a_slot_with_its_data_and_a_move_is_refused() {
     let mut world = running(DB);
     let refusal = request_move(&world.kb, &slot(SLOT), &name("fog"), world.now_ms);
     assert!(refusal.unwrap_err().to_string().contains("--abandon-data"));
-    drain(&mut world, "cloud");
+    world.drain("cloud");
     stays_in(&mut world, "cloud");
-    world
-        .one(Command::Restart {
-            service: service(A),
-        })
-        .unwrap();
+    world.restart(A);
     stays_in(&mut world, "cloud");
-    let (_, binding) = world.kb.bindings().live(&slot(SLOT)).unwrap();
+    let (_, binding) = world.live(&slot(SLOT));
     assert_eq!(
         (binding.phase, binding.template.restarts),
         (Phase::Ready, 1)
@@ -118,13 +96,9 @@ fn a_slot_that_crashes_or_is_refused_stays_beside_its_data() {
     stays_in(&mut world, "cloud");
     world.agent("cloud").mute.clear();
     world.agent("cloud").refuses.insert(A.to_owned());
-    world
-        .one(Command::Restart {
-            service: service(A),
-        })
-        .unwrap();
+    world.restart(A);
     stays_in(&mut world, "cloud");
-    drain(&mut world, "cloud");
+    world.drain("cloud");
     world.agent("cloud").refuses.clear();
     stays_in(&mut world, "cloud");
     assert_eq!(world.backends(A), ["cloud"]);
@@ -136,7 +110,7 @@ fn a_mistyped_update_is_undone_where_the_data_is() {
         let mut world = running(DB);
         world.apply(&single(&DB.replace("db", program))).unwrap();
         stays_in(&mut world, "cloud");
-        let (_, binding) = world.kb.bindings().live(&slot(SLOT)).unwrap();
+        let (_, binding) = world.live(&slot(SLOT));
         assert_eq!(
             (binding.phase, &*binding.template.command[0]),
             (Phase::Ready, "db"),
@@ -158,10 +132,9 @@ fn the_place_is_remembered_without_an_instance_or_application() {
 
 #[test]
 fn a_slot_that_never_ran_tries_the_next_cluster() {
-    let mut world = newest();
+    let mut world = World::newest();
     world.agent("cloud").refuses.insert(A.to_owned());
-    world.apply(&single(DB)).unwrap();
-    world.settle();
+    world.deploy(&single(DB));
     assert_eq!(copies(&world), [("fog", VolumeState::Current)]);
 }
 
@@ -176,7 +149,7 @@ fn only_a_host_path_that_is_not_shared_keeps_its_slot() {
             |shared: &str| DB.replace("/data }", &format!("/data, hostPath: /srv{shared} }}"));
         let mut world = running(&fields(""));
         world.apply(&single(&fields(shared))).unwrap();
-        drain(&mut world, "cloud");
+        world.drain("cloud");
         world.run(40);
         assert_eq!(world.backends(A), [place], "{shared}");
     }
@@ -184,10 +157,8 @@ fn only_a_host_path_that_is_not_shared_keeps_its_slot() {
 
 #[test]
 fn slots_that_run_at_the_upgrade_are_with_their_data() {
-    let mut world = World::new();
-    world.one(Command::RaiseLevel { level: 11 }).unwrap();
-    world.apply(&single(DB)).unwrap();
-    world.settle();
+    let mut world = World::at_level(11);
+    world.deploy(&single(DB));
     assert_eq!(copies(&world), []);
     let command = request_move(&world.kb, &slot(SLOT), &name("fog"), world.now_ms);
     world.one(command.unwrap()).unwrap();
@@ -201,17 +172,15 @@ fn slots_that_run_at_the_upgrade_are_with_their_data() {
 
 #[test]
 fn data_from_before_the_upgrade_is_found_and_two_copies_need_a_choice() {
-    let mut world = newest();
+    let mut world = World::newest();
     list(&mut world, "edge", Some(4096));
-    world.apply(&single(DB)).unwrap();
-    world.settle();
+    world.deploy(&single(DB));
     assert_eq!(world.backends(A), ["edge"]);
 
-    let mut world = newest();
+    let mut world = World::newest();
     list(&mut world, "edge", Some(4096));
     list(&mut world, "fog", Some(4096));
-    world.apply(&single(DB)).unwrap();
-    world.settle();
+    world.deploy(&single(DB));
     assert!(world.kb.bindings().is_empty());
     world.one(abandon("fog")).unwrap();
     world.settle();
@@ -329,7 +298,7 @@ fn apply_warns_of_storage_that_may_not_hold_the_data() {
 #[test]
 fn an_empty_dir_keeps_its_slot_nowhere_and_allows_two_copies() {
     let mut world = running(&DB.replace("/data }", "/data, emptyDir: {} }"));
-    drain(&mut world, "cloud");
+    world.drain("cloud");
     for _ in 0..20 {
         world.step();
         assert_eq!(world.backends(A).len(), 1);
@@ -347,8 +316,7 @@ fn a_slot_that_is_scaled_away_and_back_has_one_writer() {
         "services: [",
         &format!("links: [{{ from: caller, to: a }}]\n  services: [{caller}, "),
     );
-    world.apply(&goal).unwrap();
-    world.settle();
+    world.deploy(&goal);
     world.flows = 1;
     for replicas in [0, 1] {
         let service = service(A);
@@ -362,10 +330,8 @@ fn a_slot_that_is_scaled_away_and_back_has_one_writer() {
 
 #[test]
 fn a_slot_that_is_unready_at_the_upgrade_is_with_its_data() {
-    let mut world = World::new();
-    world.one(Command::RaiseLevel { level: 11 }).unwrap();
-    world.apply(&single(DB)).unwrap();
-    world.settle();
+    let mut world = World::at_level(11);
+    world.deploy(&single(DB));
     world.agent("cloud").mute.insert(A.to_owned());
     world.run(2);
     let level = control_model::feature::LEVEL;

@@ -18,8 +18,7 @@ fn delete(world: &mut World, application: &str) {
 fn a_service_that_is_back_while_its_numbers_rest_has_the_addresses_that_its_callers_know() {
     let level = Feature::KeptAddresses.level();
     for level in [level - 1, level] {
-        let mut world = World::new();
-        world.one(Command::RaiseLevel { level }).unwrap();
+        let mut world = World::at_level(level);
         let shop = SHOP.replace("command: [front]", "command: [front]\n      replicas: 3");
         world.apply(&shop).unwrap();
         let of = |world: &World| {

@@ -1,6 +1,6 @@
 //! The present number of replicas, beside the goal as it was written.
 
-use control_model::{feature::LEVEL, table::BindingState};
+use control_model::table::BindingState;
 use control_state::{
     access::Quota,
     applications::{AppState, SCALINGS_KEPT, ScaleCause},
@@ -18,10 +18,8 @@ fn shop(bounds: &str) -> String {
 }
 
 fn running(bounds: &str) -> World {
-    let mut world = World::new();
-    world.one(Command::RaiseLevel { level: LEVEL }).unwrap();
-    world.apply(&shop(bounds)).unwrap();
-    world.settle();
+    let mut world = World::newest();
+    world.deploy(&shop(bounds));
     world
 }
 
@@ -59,14 +57,11 @@ fn scale(replicas: u32) -> Command {
 fn new_slots_are_bound_at_once_and_the_same_file_changes_nothing() {
     let mut world = running("max: 4");
     let before = state(&world).clone();
-    let first = world.kb.bindings().live(&service(FRONT).slot(0)).unwrap().0;
+    let first = world.live(&service(FRONT).slot(0)).0;
     assert_eq!(world.one(autoscale(&world, 3)), Ok(Applied::Changed));
     world.step();
     assert!(world.kb.bindings().live(&service(FRONT).slot(2)).is_some());
-    assert_eq!(
-        world.kb.bindings().live(&service(FRONT).slot(0)).unwrap().0,
-        first
-    );
+    assert_eq!(world.live(&service(FRONT).slot(0)).0, first);
     assert_eq!(
         world.kb.applications().services()[&service(FRONT)]
             .instance4
@@ -154,10 +149,8 @@ spec:
   services:
     - { name: front, command: [front], replicas: 3 }
 ";
-    let mut world = World::new();
-    world.one(Command::RaiseLevel { level: LEVEL }).unwrap();
-    world.apply(file).unwrap();
-    world.settle();
+    let mut world = World::newest();
+    world.deploy(file);
     let scaling = "requests: { cpu: 100m }, autoscale: { max: 4, cpu: 70% }";
     world.apply(&file.replace("replicas: 3", scaling)).unwrap();
     let back = Command::RollBack {

@@ -1,17 +1,9 @@
 //! The availability that is learnt from outages.
 
-use control_model::feature::LEVEL;
-
 use super::*;
 
 const HOUR_MS: u64 = 3_600_000;
 const WEEK_MS: u64 = 7 * 24 * HOUR_MS;
-
-fn upgraded() -> World {
-    let mut world = World::new();
-    world.one(Command::RaiseLevel { level: LEVEL }).unwrap();
-    world
-}
 
 fn outage(world: &mut World, clusters: &[&str], lasts_ms: u64) {
     for cluster in clusters {
@@ -29,7 +21,7 @@ fn ppm(world: &World, cluster: &str) -> u32 {
 
 #[test]
 fn an_outage_counts_half_after_two_weeks_and_is_forgotten_in_the_end() {
-    let mut world = upgraded();
+    let mut world = World::newest();
     outage(&mut world, &["edge"], HOUR_MS);
     assert_eq!((ppm(&world, "edge"), ppm(&world, "fog")), (2_000, 0));
     world.now_ms += 2 * WEEK_MS;
@@ -41,7 +33,7 @@ fn an_outage_counts_half_after_two_weeks_and_is_forgotten_in_the_end() {
 
 #[test]
 fn regular_outages_approach_their_share_of_the_time() {
-    let mut world = upgraded();
+    let mut world = World::newest();
     for _ in 0..100 {
         world.now_ms += 23 * HOUR_MS;
         outage(&mut world, &["edge"], HOUR_MS);
@@ -51,7 +43,7 @@ fn regular_outages_approach_their_share_of_the_time() {
 
 #[test]
 fn a_reboot_maintenance_and_an_outage_of_most_clusters_do_not_count() {
-    let mut world = upgraded();
+    let mut world = World::newest();
     outage(&mut world, &["cloud"], 60_000);
     let cluster = name("fog");
     world.one(Command::DrainCluster { cluster }).unwrap();

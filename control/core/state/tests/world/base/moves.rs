@@ -22,10 +22,8 @@ const WEB: &str = "default/shop/web#0";
 
 /// A mesh in which `web` runs in the cloud.
 fn running(level: u32) -> World {
-    let mut world = World::new();
-    world.one(Command::RaiseLevel { level }).unwrap();
-    world.apply(ONE).unwrap();
-    world.settle();
+    let mut world = World::at_level(level);
+    world.deploy(ONE);
     world
 }
 
@@ -111,9 +109,6 @@ fn no_move_is_recorded_until_all_leads_agree() {
     let mut world = running(Feature::MoveHistory.level() - 1);
     world.lose("cloud");
     world.settle();
-    assert_eq!(
-        world.kb.bindings().live(&slot(WEB)).unwrap().1.cluster,
-        name("fog")
-    );
+    assert_eq!(world.live(&slot(WEB)).1.cluster, name("fog"));
     assert!(world.kb.applications().history().is_empty());
 }

@@ -1,6 +1,6 @@
 //! Instances that give way to a higher priority.
 
-use control_model::{feature::LEVEL, table::BindingState};
+use control_model::table::BindingState;
 use control_state::{
     access::Quota,
     applications::MoveCause,
@@ -20,13 +20,11 @@ fn file(namespace: &str, name: &str, priority: i32, fields: &str) -> String {
 
 /// A mesh in which `low` runs with these fields, and the command that preempts it for `by`.
 fn running(fields: &str, by: &str) -> (World, Command) {
-    let mut world = World::new();
-    world.one(Command::RaiseLevel { level: LEVEL }).unwrap();
-    world.apply(&file("default", "low", 0, fields)).unwrap();
-    world.settle();
+    let mut world = World::newest();
+    world.deploy(&file("default", "low", 0, fields));
     let command = Command::Preempt {
         slot: slot(LOW),
-        epoch: world.kb.bindings().live(&slot(LOW)).unwrap().0,
+        epoch: world.live(&slot(LOW)).0,
         by: slot(by),
     };
     (world, command)

@@ -22,9 +22,7 @@ use super::*;
 const STORE: &str = "default/shop/store#0";
 
 fn shop() -> World {
-    let mut world = World::new();
-    world.one(Command::RaiseLevel { level: LEVEL }).unwrap();
-    settled(world, SHOP)
+    settled(World::newest(), SHOP)
 }
 
 fn later() -> String {
@@ -381,7 +379,7 @@ fn a_single_writer_whose_cluster_stays_away_waits_for_its_fence_and_gets_a_new_e
 fn of_two_instances_that_serve_the_higher_epoch_wins_but_only_after_a_loss() {
     let world = shop();
     let stock = slot("default/shop/stock#0");
-    let (epoch, binding) = world.kb.bindings().live(&stock).unwrap();
+    let (epoch, binding) = world.live(&stock);
     let (_, report) = (reports::reported(&world.kb, &binding.cluster, binding.session)).unwrap();
     let mut claim = report.instances.into_iter().find(|it| it.id.epoch == epoch);
     let higher = world.kb.meta().next_epoch() - 1;
@@ -471,8 +469,7 @@ fn a_loss_names_what_may_be_back_until_it_is_acknowledged() {
 
 #[test]
 fn the_leads_remember_every_recent_deletion() {
-    let mut world = World::new();
-    world.one(Command::RaiseLevel { level: LEVEL }).unwrap();
+    let world = World::newest();
     let mut goal = goal::parse(SHOP).unwrap().remove(0);
     goal.links.clear();
     goal.services.retain(|it, _| it.as_str() == "store");

@@ -1,6 +1,6 @@
 //! Reports of changes, and in which order they count.
 
-use control_model::feature::{Feature, LEVEL};
+use control_model::feature::Feature;
 
 use super::*;
 
@@ -55,12 +55,10 @@ fn of_two_reports_in_one_entry_neither_is_gone_on_from() {
 
 #[test]
 fn an_ended_instance_that_runs_again_is_stopped_and_an_unknown_one_is_left_alone() {
-    let mut world = World::new();
-    world.one(Command::RaiseLevel { level: LEVEL }).unwrap();
-    world.apply(SHOP).unwrap();
-    world.settle();
+    let mut world = World::newest();
+    world.deploy(SHOP);
     let stock = slot("default/shop/stock#0");
-    let (epoch, binding) = world.kb.bindings().live(&stock).unwrap();
+    let (epoch, binding) = world.live(&stock);
     let cluster = binding.cluster.clone();
     let application = "default/shop".parse().unwrap();
     world.one(Command::Delete { application }).unwrap();
@@ -80,8 +78,7 @@ fn an_ended_instance_that_runs_again_is_stopped_and_an_unknown_one_is_left_alone
 
 #[test]
 fn an_instance_that_runs_in_a_mesh_that_was_founded_anew_is_left_alone() {
-    let mut world = World::new();
-    world.one(Command::RaiseLevel { level: LEVEL }).unwrap();
+    let mut world = World::newest();
     world.run(2);
     // The first cluster to report has the highest epoch.
     for (cluster, epoch) in [("cloud", 5_000), ("edge", 3_000), ("fog", 4_000)] {

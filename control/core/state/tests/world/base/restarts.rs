@@ -49,8 +49,7 @@ fn a_restart_replaces_every_instance_and_none_is_missed_meanwhile() {
     // The count is beside the goals: the same file asks for nothing new.
     let three = SHOP.replace("command: [front]", "command: [front]\n      replicas: 3");
     assert_eq!(world.apply(&three), Ok(Applied::Unchanged));
-    world.apply(SHOP).unwrap();
-    world.settle();
+    world.deploy(SHOP);
     assert_eq!(epochs(&world, FRONT), after[..1]);
 }
 

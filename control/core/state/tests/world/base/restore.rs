@@ -114,8 +114,7 @@ impl RestoredMesh {
         // Logs of this level replay by the rules from before the relearning.
         let level = Feature::Duplicates.level();
         world.one(Command::RaiseLevel { level }).unwrap();
-        world.apply(SHOP).unwrap();
-        world.settle();
+        world.deploy(SHOP);
         let mut fresh = KnowledgeBase::default();
         fresh.apply(1, &batch(0, vec![Command::InitMesh(mesh())]));
         fresh.apply(2, &batch(0, vec![Command::RaiseLevel { level }]));
@@ -220,9 +219,7 @@ fn an_instance_that_was_left_alone_is_adopted_although_it_has_not_changed_since(
 }
 
 fn at_last_level() -> KnowledgeBase {
-    let mut world = World::new();
-    world.one(Command::RaiseLevel { level: LEVEL }).unwrap();
-    settled(world, SHOP).kb
+    settled(World::newest(), SHOP).kb
 }
 
 #[test]

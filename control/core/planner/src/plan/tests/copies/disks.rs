@@ -226,14 +226,7 @@ impl Disks {
                 }
                 volumes.extend(disk.list(node));
             }
-            let session = world.agents[&cluster].session;
-            world
-                .one(Command::ReportVolumes {
-                    cluster: cluster.clone(),
-                    session,
-                    volumes: volumes.clone(),
-                })
-                .unwrap();
+            world.report_volumes(cluster.as_str(), volumes.clone());
             assert!(
                 !apply::volumes::would_change_volumes(&world.kb, &cluster, &volumes),
                 "a list is logged once"
