@@ -71,10 +71,7 @@ impl Faults {
     /// # Errors
     /// A check fails (the error names the file with the record), or a prerequisite is missing.
     pub fn run(&self) -> Result<Summary> {
-        let folder = tempfile::Builder::new()
-            .prefix("weft-faults-")
-            .tempdir_in(&self.data)
-            .with_context(|| format!("failed to make a folder in {}", self.data.display()))?;
+        let folder = crate::folder_in(&self.data, "weft-faults-")?;
         let small = folder.path().join(format!("weft/data-{}", NAMES[SMALL]));
         let disk = nemesis::Disk::mount(&small, SIZE)?;
         let machines = LeadNetwork::new(self.rtt)?;

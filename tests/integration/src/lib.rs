@@ -21,9 +21,21 @@ pub mod relay;
 pub mod topology;
 pub mod traffic;
 
+use std::path::Path;
+
+use anyhow::Context;
 pub use binary::binary;
 pub use netns::Netns;
 pub use weft_testkit::wait::{Stopwatch, wait_for};
+
+/// Makes a temporary folder for a test program's data.
+///
+/// # Errors
+/// If `parent` is missing or not writable.
+pub fn folder_in(parent: &Path, prefix: &str) -> anyhow::Result<tempfile::TempDir> {
+    let made = tempfile::Builder::new().prefix(prefix).tempdir_in(parent);
+    made.with_context(|| format!("failed to make a folder in {}", parent.display()))
+}
 
 /// Prints a test program's summary or error and returns its exit code.
 pub fn end(result: anyhow::Result<impl std::fmt::Display>) -> std::process::ExitCode {

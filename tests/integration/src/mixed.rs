@@ -83,10 +83,7 @@ impl MixedVersionRun {
     /// # Errors
     /// A check fails (the error names the file with the record), or a prerequisite is missing.
     pub fn run(&self) -> Result<Summary> {
-        let folder = tempfile::Builder::new()
-            .prefix("weft-mixed-")
-            .tempdir_in(&self.data)
-            .with_context(|| format!("failed to make a folder in {}", self.data.display()))?;
+        let folder = crate::folder_in(&self.data, "weft-mixed-")?;
         let runtime = Builder::new_current_thread()
             .enable_all()
             .build()

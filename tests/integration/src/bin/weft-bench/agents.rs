@@ -125,10 +125,7 @@ impl Agents {
         let shape = (self.agents > 0).then(|| Shape::new(self.agents, self.nodes, self.endpoints));
         let shape = shape.transpose()?;
         ensure!(self.changes > 0, "--changes 0: nothing is measured");
-        let data = tempfile::Builder::new()
-            .prefix("weft-bench-agents-")
-            .tempdir_in(&self.data)
-            .with_context(|| format!("failed to make a folder in {}", self.data.display()))?;
+        let data = weft_tests::folder_in(&self.data, "weft-bench-agents-")?;
         let place = disk::of(data.path())?;
         let runtime = Builder::new_multi_thread()
             .worker_threads(2)

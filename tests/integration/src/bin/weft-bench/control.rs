@@ -104,10 +104,7 @@ impl Control {
         rounds: Rounds,
         figures: &mut Figures,
     ) -> Result<String> {
-        let data = tempfile::Builder::new()
-            .prefix("weft-bench-control-")
-            .tempdir_in(&self.data)
-            .with_context(|| format!("failed to make a folder in {}", self.data.display()))?;
+        let data = weft_tests::folder_in(&self.data, "weft-bench-control-")?;
         let place = disk::of(data.path())?;
         let runtime = Builder::new_current_thread()
             .enable_all()

@@ -69,10 +69,7 @@ impl Loss {
         rounds: u32,
         figures: &mut Figures,
     ) -> Result<String> {
-        let data = tempfile::Builder::new()
-            .prefix("weft-bench-loss-")
-            .tempdir_in(&self.data)
-            .with_context(|| format!("failed to make a folder in {}", self.data.display()))?;
+        let data = weft_tests::folder_in(&self.data, "weft-bench-loss-")?;
         let runtime = Builder::new_multi_thread().enable_all().build()?;
         runtime.block_on(lose(binaries, data.path(), rounds, figures))?;
         disk::of(data.path())

@@ -89,10 +89,7 @@ impl Soak {
             self.minutes
         );
         ensure!(self.rate > 0, "--rate 0: nothing is changed");
-        let data = tempfile::Builder::new()
-            .prefix("weft-bench-soak-")
-            .tempdir_in(&self.data)
-            .with_context(|| format!("failed to make a folder in {}", self.data.display()))?;
+        let data = weft_tests::folder_in(&self.data, "weft-bench-soak-")?;
         let runtime = Builder::new_current_thread().enable_all().build()?;
         runtime.block_on(self.soak(binaries, data.path(), period, figures))?;
         disk::of(data.path())
