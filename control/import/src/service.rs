@@ -194,21 +194,7 @@ impl<'a> ServiceDraft<'a> {
         let name = unique(name, path, |name| {
             is_within && volumes.iter().any(|it| it.name == *name)
         });
-        volumes.push_mut(Volume {
-            name,
-            mount_path: normal_path(path),
-            host_path: None,
-            read_only: false,
-            shared: None,
-            empty_dir: false,
-            size: None,
-            storage_class: None,
-            claim_name: None,
-            sub_path: None,
-            create: false,
-            upload: None,
-            memory: None,
-        })
+        volumes.push_mut(Volume::new(name, normal_path(path)))
     }
 
     pub(crate) fn mount_empty(&mut self, path: &str) {

@@ -66,17 +66,8 @@ mod tests {
             services: vec![Service {
                 name: "default/shop/web".into(),
                 number: 5,
-                ports: Vec::new(),
-                vips: Vec::new(),
                 backends,
-                any_port: false,
-                holds: false,
-                keeps_outliers: false,
-                is_exported_here: false,
-                fallback: None,
-                members: Vec::new(),
-                callers: None,
-                labels: Default::default(),
+                ..Service::default()
             }],
             egress: None,
             served: None,

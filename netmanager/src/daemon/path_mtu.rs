@@ -131,13 +131,11 @@ mod tests {
         let peers = [7, 8].map(|number| table::Peer {
             number,
             name: format!("c/n{number}"),
-            public_key: String::new(),
-            endpoint: None,
             blocks4: vec![
                 format!("10.16.{number}.32/27").parse().unwrap(),
                 format!("10.16.{number}.64/27").parse().unwrap(),
             ],
-            carbon_g_kwh: None,
+            ..table::Peer::default()
         });
         let table = Table {
             revision: table::Revision {

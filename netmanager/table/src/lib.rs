@@ -114,7 +114,7 @@ pub struct Node {
 }
 
 /// Another node.
-#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Peer {
     /// Its number.
     pub number: u32,

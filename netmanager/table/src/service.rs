@@ -14,7 +14,7 @@ use crate::{
 };
 
 /// A service that may be called from this node.
-#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Service {
     /// `namespace/application/service`.
     pub name: String,

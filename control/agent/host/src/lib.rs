@@ -136,18 +136,14 @@ impl LocalDriver {
     fn spawn(&self, pod: Pod, record: PodRecord, lifecycle: Lifecycle) {
         let id = record.id.clone();
         let status = Status {
-            node: record.node.clone(),
-            state: lifecycle.state(),
             life: record.starts,
-            reason: lifecycle.reason().to_owned(),
             families: record.families,
             image: record.image_status(),
-            is_listening: false,
-            node_wait: None,
+            ..Status::new(&record.node, lifecycle.state(), lifecycle.reason())
         };
         let failed = |error| {
             let reason = format!("failed to start the instance's supervisor: {error}");
-            self.refuse(&id, "", reason);
+            self.refuse(&id, "", &reason);
         };
         let (sender, mailbox) = match supervisor::mailbox::pair() {
             Ok(pair) => pair,
@@ -200,16 +196,10 @@ impl LocalDriver {
         }
     }
 
-    fn refuse(&self, id: &InstanceId, node: &str, reason: String) {
+    fn refuse(&self, id: &InstanceId, node: &str, reason: &str) {
         let status = Status {
-            node: node.to_owned(),
-            state: State::Refused,
             life: self.shared.starts(id),
-            reason,
-            families: Families::BOTH,
-            image: Default::default(),
-            is_listening: false,
-            node_wait: None,
+            ..Status::new(node, State::Refused, reason)
         };
         self.shared.publish(id, status);
     }
@@ -235,7 +225,7 @@ impl Driver for LocalDriver {
         }
         let pod = match Pod::of(&self.shared.pods, id) {
             Ok(pod) => pod,
-            Err(reason) => return self.refuse(id, node, reason),
+            Err(reason) => return self.refuse(id, node, &reason),
         };
         match self.shared.job(&pod).completed() {
             Ok(None) => {}
@@ -243,12 +233,12 @@ impl Driver for LocalDriver {
                 self.supervisors().remove(id);
                 return self.shared.publish(id, status);
             }
-            Err(error) => return self.refuse(id, node, error.to_string()),
+            Err(error) => return self.refuse(id, node, &error.to_string()),
         }
         // Only now: a job that has run is completed, even if it could not start today.
         let container = match admit(&self.shared, id, node, run) {
             Ok(container) => container,
-            Err(reason) => return self.refuse(id, node, reason),
+            Err(reason) => return self.refuse(id, node, &reason),
         };
         let record = PodRecord {
             id: id.clone(),
@@ -267,16 +257,7 @@ impl Driver for LocalDriver {
 
     fn stop(&self, id: &InstanceId, grace: Duration) {
         let Some(mut status) = self.shared.status(id) else {
-            let gone = Status {
-                node: String::new(),
-                state: State::Gone,
-                life: 0,
-                reason: String::new(),
-                families: Families::BOTH,
-                image: Default::default(),
-                is_listening: false,
-                node_wait: None,
-            };
+            let gone = Status::new("", State::Gone, "");
             return self.shared.publish(id, gone);
         };
         match status.state {

@@ -29,7 +29,7 @@ pub use informers::Informers;
 use ipnet::IpNet;
 use tokio::{sync::watch, task::AbortHandle};
 use weft_agent_driver::{
-    Driver, InstanceAccess, Scheduler, State, Statuses, Subscription,
+    Driver, InstanceAccess, Scheduler, State, Status, Statuses, Subscription,
     kubernetes_config::KubernetesConfig,
 };
 
@@ -44,7 +44,7 @@ use self::{
     ports::PortPublisher,
     workloads::{
         autoscalers,
-        shared::{Shared, is_over, status},
+        shared::{Shared, is_over},
     },
 };
 pub use self::{
@@ -221,7 +221,9 @@ impl Driver for KubernetesDriver {
                     "failed to reconcile a service's Kubernetes objects"
                 );
             }
-            Err(reason) => self.shared.publish(id, status(State::Refused, reason)),
+            Err(reason) => self
+                .shared
+                .publish(id, Status::new("", State::Refused, &reason)),
         }
     }
 
@@ -231,7 +233,7 @@ impl Driver for KubernetesDriver {
             *order = Order::Stop;
         });
         match known {
-            None => self.shared.publish(id, status(State::Gone, String::new())),
+            None => self.shared.publish(id, Status::new("", State::Gone, "")),
             Some(()) => {
                 self.shared
                     .publish_if(id, State::Gone, |it| it == State::Refused);

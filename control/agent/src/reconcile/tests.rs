@@ -3,7 +3,6 @@ use std::collections::BTreeSet;
 use control_model::goal::{Bytes, Cpu};
 use netmanager_api::{stream::Hello, table::Revision};
 use proptest::prelude::*;
-use weft_agent_driver::Families;
 
 use super::*;
 use crate::nodes::{LastNodeState, Node};
@@ -94,14 +93,8 @@ impl Scene {
 
     pub(crate) fn has(&mut self, id: &InstanceId, node: &str, state: State) {
         let status = Status {
-            node: node.to_owned(),
-            state,
             life: 1,
-            reason: "why".to_owned(),
-            families: Families::BOTH,
-            image: Default::default(),
-            is_listening: false,
-            node_wait: None,
+            ..Status::new(node, state, "why")
         };
         self.statuses.insert(id.clone(), status);
     }

@@ -518,16 +518,7 @@ impl FakeDriver {
         self.statuses.send_modify(|statuses| {
             let status = statuses
                 .entry(id.clone())
-                .or_insert(weft_agent_driver::Status {
-                    node: String::new(),
-                    state,
-                    life: 0,
-                    reason: String::new(),
-                    families: weft_agent_driver::Families::BOTH,
-                    image: Default::default(),
-                    is_listening: false,
-                    node_wait: None,
-                });
+                .or_insert(weft_agent_driver::Status::new("", state, ""));
             status.state = state;
             if let Some(node) = node {
                 node.clone_into(&mut status.node);

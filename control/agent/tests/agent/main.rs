@@ -226,17 +226,7 @@ fn empty_service(name: String, number: u32) -> Service {
     Service {
         name,
         number,
-        ports: Vec::new(),
-        vips: Vec::new(),
-        backends: Vec::new(),
-        any_port: false,
-        holds: false,
-        keeps_outliers: false,
-        is_exported_here: false,
-        fallback: None,
-        members: Vec::new(),
-        callers: None,
-        labels: Default::default(),
+        ..Service::default()
     }
 }
 
@@ -254,9 +244,7 @@ fn table_with_a_peer(index: u64) -> ToAgent {
         number: 9,
         name: "fog/n1".to_owned(),
         public_key: "key".to_owned(),
-        endpoint: None,
-        blocks4: Vec::new(),
-        carbon_g_kwh: None,
+        ..Peer::default()
     });
     ToAgent::Tables(BTreeMap::from([("n1".to_owned(), table)]))
 }

@@ -24,9 +24,7 @@ fn tables() -> ToAgent {
         number,
         name: format!("any/n{number}"),
         public_key: "a2V5".to_owned(),
-        endpoint: None,
-        blocks4: Vec::new(),
-        carbon_g_kwh: None,
+        ..Peer::default()
     }));
     let both = [("n1".to_owned(), first), ("n2".to_owned(), table(12, 2))];
     ToAgent::Tables(BTreeMap::from(both))

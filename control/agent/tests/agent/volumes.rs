@@ -15,13 +15,7 @@ fn list(bytes: u64) -> Vec<VolumeReport> {
         instance: 0,
         name: "data".parse().unwrap(),
     };
-    vec![VolumeReport {
-        copy: Default::default(),
-        backup: None,
-        id,
-        bytes,
-        node: String::new(),
-    }]
+    vec![VolumeReport::new(id, bytes)]
 }
 
 async fn next_list(stream: &mut AgentStream) -> Vec<VolumeReport> {

@@ -33,15 +33,9 @@ pub(crate) fn report(base: &mut KnowledgeBase, nodes: &[&str], rtt_us: u32) {
             ready: true,
             cpu_milli: 1_000,
             memory_bytes: 1 << 30,
-            gpus: 0,
             public_key: format!("key of {name}"),
-            tunnel: None,
             underlay: vec![IpAddr::V4(Ipv4Addr::LOCALHOST)],
-            applied: (0, 0),
             rtt_us: [(9, rtt_us)].into(),
-            reached: Vec::new(),
-            draining_flows: Vec::new(),
-            used4: Vec::new(),
             ..NodeReport::default()
         };
         ((*name).to_owned(), node)

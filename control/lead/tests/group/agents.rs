@@ -58,15 +58,9 @@ fn node() -> NodeReport {
         ready: true,
         cpu_milli: 4_000,
         memory_bytes: 8 << 30,
-        gpus: 0,
         public_key: "a2V5".to_owned(),
         tunnel: Some("192.0.2.1:51900".parse().unwrap()),
         underlay: vec!["192.0.2.1".parse().unwrap()],
-        applied: (0, 0),
-        rtt_us: BTreeMap::new(),
-        reached: Vec::new(),
-        draining_flows: Vec::new(),
-        used4: Vec::new(),
         ..NodeReport::default()
     }
 }

@@ -299,13 +299,7 @@ async fn use_application(api: &Checker<'_>, agent: &mut TestAgent) -> Result<(),
     api.ok("GET /v1/applications/shop/two/goal", "").await;
     api.ok("DELETE /v1/applications/shop/two", "").await;
     let id = VolumeId::of(&"shop/two/web#0".parse().unwrap(), &"data".parse().unwrap());
-    let volumes = vec![VolumeReport {
-        copy: Default::default(),
-        backup: None,
-        id,
-        bytes: 4096,
-        node: String::new(),
-    }];
+    let volumes = vec![VolumeReport::new(id, 4096)];
     agent.say(FromAgent::Volumes(volumes)).await?;
     wait_until("the volume", LIMIT, async || {
         api.ok("GET /v1/volumes", "").await.contains("unused")

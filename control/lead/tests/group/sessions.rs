@@ -34,13 +34,7 @@ async fn a_listed_volume_is_logged_and_its_order_names_it() {
             instance: 0,
             name: "data".parse().unwrap(),
         };
-        let list = vec![VolumeReport {
-            copy: Default::default(),
-            backup: None,
-            id,
-            bytes: 4096,
-            node: String::new(),
-        }];
+        let list = vec![VolumeReport::new(id, 4096)];
         agent.say(FromAgent::Volumes(list)).await?;
         agent.is_renewed("a renewal").await?;
         apply_with(&mesh, "volumes: [{ name: data, mountPath: /data }]").await;

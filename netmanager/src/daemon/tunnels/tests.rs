@@ -78,9 +78,7 @@ fn table(peers: &[u32]) -> Arc<Table> {
                 number,
                 name: format!("c/n{number}"),
                 public_key: key(number),
-                endpoint: None,
-                blocks4: Vec::new(),
-                carbon_g_kwh: None,
+                ..Peer::default()
             })
             .collect(),
         services: Vec::new(),

@@ -44,10 +44,8 @@ fn a_service_is_planned_anew_where_what_its_policy_follows_changed() {
             .map(|(number, carbon)| table::Peer {
                 number,
                 name: format!("c/n{number}"),
-                public_key: String::new(),
-                endpoint: None,
-                blocks4: Vec::new(),
                 carbon_g_kwh: Some(carbon),
+                ..table::Peer::default()
             })
             .into();
         table

@@ -91,14 +91,7 @@ pub fn service(number: u32, backends: Vec<Backend>) -> Service {
         ],
         vips: policies.chain(instances).collect(),
         backends,
-        any_port: false,
-        holds: false,
-        keeps_outliers: false,
-        is_exported_here: false,
-        fallback: None,
-        members: Vec::new(),
-        callers: None,
-        labels: Default::default(),
+        ..Service::default()
     }
 }
 

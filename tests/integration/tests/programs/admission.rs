@@ -51,10 +51,8 @@ fn follow(stage: &mut Stage, served: Option<Served>) {
     let peer = |(number, cluster): (u32, &str)| Peer {
         number,
         name: format!("{cluster}/n{number}"),
-        public_key: String::new(),
-        endpoint: None,
         blocks4: Vec::from_iter(format!("{}/27", endpoint_address(Family::V4, number, 0)).parse()),
-        carbon_g_kwh: None,
+        ..Peer::default()
     };
     let pod = |number| PodEndpoint {
         number,

@@ -16,7 +16,7 @@ use std::{
 use control_model::{goal::runtime::Restart, name::InstanceId};
 use nix::sys::signal::Signal;
 use serde::{Deserialize, Serialize};
-use weft_agent_driver::{Families, State, Status};
+use weft_agent_driver::{State, Status};
 
 use super::pod::{Pod, PodRecord};
 use crate::linux::{durable, removal::remove_all};
@@ -144,14 +144,8 @@ impl Job {
             return Ok(None);
         }
         let status = Status {
-            node: start.node,
-            state: State::Completed(exit.code),
             life: start.life,
-            reason: exit.reason,
-            families: Families::BOTH,
-            image: Default::default(),
-            is_listening: false,
-            node_wait: None,
+            ..Status::new(&start.node, State::Completed(exit.code), &exit.reason)
         };
         Ok(Some((start.id, status)))
     }

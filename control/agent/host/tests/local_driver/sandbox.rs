@@ -295,19 +295,9 @@ fn an_instance_has_the_user_the_directory_the_volumes_and_the_files_that_it_asks
     }
     fs::write(path("given/from"), "the host\n").unwrap();
     let volume = |name: &str, at: &str, host: Option<String>| Volume {
-        claim_name: None,
-        sub_path: None,
-        create: false,
-        upload: None,
-        memory: None,
-        name: name.parse().unwrap(),
-        mount_path: path(at),
         read_only: host.is_some(),
         host_path: host,
-        shared: None,
-        empty_dir: false,
-        size: None,
-        storage_class: None,
+        ..Volume::new(name.parse().unwrap(), path(at))
     };
     let script = format!(
         "id -un; id -gn; pwd; echo $HOME; cat {new}/app.conf {data}/before {shown}/from; stat -c %a {new}/app.conf; \
@@ -363,19 +353,8 @@ fn a_feature_that_the_machine_lacks_is_refused_with_the_field_and_the_remedy() {
     let driver = site.open();
     lease(&site);
     let volume = Volume {
-        claim_name: None,
-        sub_path: None,
-        create: false,
-        upload: None,
-        memory: None,
-        name: "data".parse().unwrap(),
-        mount_path: "/srv/data".into(),
         host_path: Some("/no/such".into()),
-        read_only: false,
-        shared: None,
-        empty_dir: false,
-        size: None,
-        storage_class: None,
+        ..Volume::new("data".parse().unwrap(), "/srv/data".into())
     };
     let nothing = Runtime::default;
     let wrong = [

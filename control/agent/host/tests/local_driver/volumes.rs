@@ -10,21 +10,7 @@ const NOBODY: u32 = 65_534;
 
 fn with_volume(script: &str) -> Run {
     let mut run = printing(script);
-    run.runtime.volumes = vec![Volume {
-        claim_name: None,
-        sub_path: None,
-        create: false,
-        upload: None,
-        memory: None,
-        name: "data".parse().unwrap(),
-        mount_path: "/mnt".into(),
-        host_path: None,
-        read_only: false,
-        shared: None,
-        empty_dir: false,
-        size: None,
-        storage_class: None,
-    }];
+    run.runtime.volumes = vec![Volume::new("data".parse().unwrap(), "/mnt".into())];
     run
 }
 

@@ -18,23 +18,12 @@ use super::{OwnImage, Profile, security::Security};
 pub(crate) fn adapt(run: &Run, mover: &Mover, profile: Profile) -> Result<Run, String> {
     let (mut run, is_sender) = (run.clone(), matches!(mover.role, Role::Send { .. }));
     run.runtime.volumes.extend(mover.volumes.iter().map(|it| {
+        let path = Path::new(VOLUMES_DIR).join(it.id.path());
         Volume {
-            name: it.id.name.clone(),
-            mount_path: Path::new(VOLUMES_DIR)
-                .join(it.id.path())
-                .display()
-                .to_string(),
             read_only: is_sender,
             size: it.size,
             storage_class: it.storage_class.clone(),
-            host_path: None,
-            shared: None,
-            empty_dir: false,
-            claim_name: None,
-            sub_path: None,
-            create: false,
-            upload: None,
-            memory: None,
+            ..Volume::new(it.id.name.clone(), path.display().to_string())
         }
     }));
     if mover.role == Role::Check {

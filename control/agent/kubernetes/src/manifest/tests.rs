@@ -207,19 +207,11 @@ fn a_setting_that_no_pod_can_have_is_refused_by_its_field() {
         }),
         ("volumes.data", |run| {
             run.runtime.volumes = vec![control_model::goal::runtime::Volume {
-                claim_name: None,
-                sub_path: None,
-                create: false,
-                upload: None,
-                memory: None,
-                name: "data".parse().unwrap(),
-                mount_path: "/data".to_owned(),
                 host_path: Some("/".to_owned()),
-                read_only: false,
-                shared: None,
-                empty_dir: false,
-                size: None,
-                storage_class: None,
+                ..control_model::goal::runtime::Volume::new(
+                    "data".parse().unwrap(),
+                    "/data".to_owned(),
+                )
             }];
         }),
     ];
@@ -341,19 +333,8 @@ fn two_services_never_share_a_name() {
 fn an_empty_dir_becomes_the_pods() {
     let mut run = run();
     run.runtime.volumes = vec![control_model::goal::runtime::Volume {
-        claim_name: None,
-        sub_path: None,
-        create: false,
-        upload: None,
-        memory: None,
-        name: "log".parse().unwrap(),
-        mount_path: "/var/log".to_owned(),
-        host_path: None,
-        read_only: false,
-        shared: None,
         empty_dir: true,
-        size: None,
-        storage_class: None,
+        ..control_model::goal::runtime::Volume::new("log".parse().unwrap(), "/var/log".to_owned())
     }];
     let spec = &of(&run).unwrap().template["spec"];
     let (volume, mount) = (

@@ -37,7 +37,7 @@ use self::{
 use super::{
     actions::{Actions, Failure},
     image_user,
-    shared::{self, Shared, is_over},
+    shared::{Shared, is_over},
     slot_actions::SlotActions,
     variants,
 };
@@ -518,7 +518,7 @@ impl Worker {
         let mut status = Status {
             node: standing.node,
             life,
-            ..shared::status(standing.state, standing.reason)
+            ..Status::new("", standing.state, &standing.reason)
         };
         if let Some((uid, pod)) = standing
             .pod

@@ -13,7 +13,7 @@ use control_model::{
     volume::VolumeId,
 };
 use tokio::sync::{Notify, watch};
-use weft_agent_driver::{Families, State, Status, Statuses, VolumeList};
+use weft_agent_driver::{State, Status, Statuses, VolumeList};
 
 use super::variants::Variants;
 use crate::{
@@ -43,19 +43,6 @@ pub(crate) struct Shared {
 /// True once nothing of an instance is left.
 pub(crate) fn is_over(state: State) -> bool {
     matches!(state, State::Gone | State::Refused)
-}
-
-pub(crate) fn status(state: State, reason: String) -> Status {
-    Status {
-        node: String::new(),
-        state,
-        life: 0,
-        reason,
-        families: Families::BOTH,
-        image: Default::default(),
-        is_listening: false,
-        node_wait: None,
-    }
 }
 
 impl Shared {
@@ -156,7 +143,7 @@ impl Shared {
                     state,
                     ..have.clone()
                 },
-                _ => status(state, String::new()),
+                _ => Status::new("", state, ""),
             };
             statuses.insert(id.clone(), next);
             true

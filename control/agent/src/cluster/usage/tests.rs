@@ -89,26 +89,13 @@ fn usage_of(nodes: impl IntoIterator<Item = Node>, now: Instant) -> Usage {
             .map(|(number, name)| table::Peer {
                 number,
                 name: name.to_owned(),
-                public_key: String::new(),
-                endpoint: None,
-                blocks4: Vec::new(),
-                carbon_g_kwh: None,
+                ..table::Peer::default()
             })
             .into(),
         services: vec![Service {
             name: DETAILS.to_owned(),
             number: 5,
-            ports: Vec::new(),
-            vips: Vec::new(),
-            backends: Vec::new(),
-            any_port: false,
-            holds: false,
-            keeps_outliers: false,
-            is_exported_here: false,
-            fallback: None,
-            members: Vec::new(),
-            callers: None,
-            labels: Default::default(),
+            ..Service::default()
         }],
         egress: None,
         served: None,

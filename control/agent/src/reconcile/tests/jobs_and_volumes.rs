@@ -19,19 +19,8 @@ fn job(restart: Restart, writers: Writers) -> Want {
 
 fn with_volume(host_path: Option<&str>) -> Want {
     let volume = Volume {
-        claim_name: None,
-        sub_path: None,
-        create: false,
-        upload: None,
-        memory: None,
-        name: "data".parse().unwrap(),
-        mount_path: "/data".to_owned(),
         host_path: host_path.map(str::to_owned),
-        read_only: false,
-        shared: None,
-        empty_dir: false,
-        size: None,
-        storage_class: None,
+        ..Volume::new("data".parse().unwrap(), "/data".to_owned())
     };
     changed(Writers::Many, |run| run.runtime.volumes = vec![volume])
 }

@@ -448,6 +448,26 @@ pub struct Tmpfs {
 }
 
 impl Volume {
+    /// A writable directory of the slot's own.
+    #[must_use]
+    pub fn new(name: Name, mount_path: String) -> Self {
+        Self {
+            name,
+            mount_path,
+            host_path: None,
+            read_only: false,
+            shared: None,
+            empty_dir: false,
+            size: None,
+            storage_class: None,
+            claim_name: None,
+            sub_path: None,
+            create: false,
+            upload: None,
+            memory: None,
+        }
+    }
+
     /// True for a writable `host_path` without `shared`.
     #[must_use]
     pub fn is_sharing_unstated(&self) -> bool {

@@ -35,15 +35,6 @@ fn joins(number: usize) -> [Command; 2] {
         ready: true,
         cpu_milli: 1 << 30,
         memory_bytes: 1 << 50,
-        gpus: 0,
-        public_key: String::new(),
-        tunnel: None,
-        underlay: Vec::new(),
-        used4: Vec::new(),
-        applied: (0, 0),
-        rtt_us: BTreeMap::new(),
-        reached: Vec::new(),
-        draining_flows: Vec::new(),
         ..NodeReport::default()
     };
     let nodes = (0..10).map(|node_number| (format!("n{node_number}"), node.clone()));

@@ -183,15 +183,9 @@ fn report(base: &KnowledgeBase, at: usize, ready: u8) -> Command {
         ready: true,
         cpu_milli: 8_000,
         memory_bytes: 8 << 30,
-        gpus: 0,
         public_key: format!("key of {number}"),
-        tunnel: None,
         underlay: vec![IpAddr::from([127, 0, 0, number])],
         applied: (0, base.meta().index()),
-        rtt_us: BTreeMap::new(),
-        reached: Vec::new(),
-        draining_flows: Vec::new(),
-        used4: Vec::new(),
         ..NodeReport::default()
     };
     let bindings = base.bindings().iter().flat_map(|(slot, bindings)| {

@@ -366,17 +366,11 @@ fn table(services: u32, backends: u32) -> Result<Table> {
                 .map(Ipv4Addr::from_bits),
         }],
         backends: ((number - 1) * each..number * each).map(backend).collect(),
-        any_port: false,
-        holds: false,
-        keeps_outliers: false,
-        is_exported_here: false,
-        fallback: None,
-        members: Vec::new(),
         callers: Some(Callers {
             services: vec![CALLER.to_owned()],
             ..Callers::default()
         }),
-        labels: Default::default(),
+        ..Service::default()
     };
     Ok(Table {
         revision: Revision {

@@ -13,7 +13,7 @@ use control_model::{
 };
 use tokio::sync::watch;
 use weft_agent_driver::{
-    Driver, Families, State, Status, Statuses, Subscription, lifecycle::Lifecycle, update,
+    Driver, State, Status, Statuses, Subscription, lifecycle::Lifecycle, update,
 };
 use weft_agent_host::testing::BackupSchedule;
 
@@ -80,16 +80,7 @@ impl Driver for Plant {
             }
         }
         if !inner.instances.contains_key(id) {
-            let gone = Status {
-                node: String::new(),
-                state: State::Gone,
-                life: 0,
-                reason: String::new(),
-                families: Families::BOTH,
-                image: Default::default(),
-                is_listening: false,
-                node_wait: None,
-            };
+            let gone = Status::new("", State::Gone, "");
             inner.statuses.send_if_modified(|statuses| {
                 statuses.insert(id.clone(), gone.clone()).as_ref() != Some(&gone)
             });

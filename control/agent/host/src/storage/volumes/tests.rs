@@ -44,19 +44,8 @@ fn id(service: &str, epoch: u64) -> InstanceId {
 fn mounting(name: &str, host_path: Option<&Path>) -> Run {
     let mut run = Run::default();
     run.runtime.volumes = vec![Volume {
-        claim_name: None,
-        sub_path: None,
-        create: false,
-        upload: None,
-        memory: None,
-        name: name.parse().unwrap(),
-        mount_path: "/data".to_owned(),
         host_path: host_path.map(|path| path.display().to_string()),
-        read_only: false,
-        shared: None,
-        empty_dir: false,
-        size: None,
-        storage_class: None,
+        ..Volume::new(name.parse().unwrap(), "/data".to_owned())
     }];
     run
 }

@@ -1,5 +1,7 @@
+use weft_agent_driver::Status;
+
 use super::*;
-use crate::{api::fake_api, cluster::instance_pods::example, workloads::shared::status};
+use crate::{api::fake_api, cluster::instance_pods::example};
 
 struct Call {
     pub pods: watch::Sender<InstancePods>,
@@ -12,7 +14,7 @@ struct Call {
 fn call(client: Client, query: LogsQuery) -> Call {
     let (id, pod) = example("web-a");
     let pods = watch::Sender::new(InstancePods::from([(id.clone(), pod)]));
-    let serving = status(State::Serving, String::new());
+    let serving = Status::new("", State::Serving, "");
     let statuses = watch::Sender::new(Statuses::from([(id.clone(), serving)]));
     let logs = PodLogs {
         client,
