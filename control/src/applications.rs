@@ -10,6 +10,7 @@ pub(crate) mod import;
 pub(crate) mod migrate;
 pub(crate) mod plan;
 mod publish;
+pub(crate) mod restart;
 pub(crate) mod rollout;
 pub(crate) mod secret;
 mod stop_order;

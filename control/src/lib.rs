@@ -132,8 +132,8 @@ enum Command {
     Delete(goals::Delete),
     /// Moves one replica (slot) of a service to another cluster, with its volumes.
     Migrate(applications::migrate::Migrate),
-    /// Replaces all instances of a service, one after another.
-    Restart(rollout::Restart),
+    /// Replaces all instances of a service, one after another; or those of a fleet, in waves.
+    Restart(applications::restart::Restart),
     /// Lists the moves and scaling of an application, or of a service with its versions.
     History(history::History),
     /// Updates a service or a fleet to an earlier version.

@@ -74,6 +74,9 @@ pub struct FleetRevision {
     pub state: String,
     /// The reason why it was undone.
     pub reason: Option<String>,
+    /// What started it, unless a goal did: a secret's new value, a pushed tag or a restart.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cause: Option<String>,
     /// The time at which it was applied.
     pub since_ms: u64,
     /// The digest that all sites run, by service.
@@ -111,7 +114,7 @@ pub struct FleetPreview {
 }
 
 /// A user's step in a fleet's rollout.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct FleetRequest {
     /// The step.
@@ -119,9 +122,26 @@ pub struct FleetRequest {
     /// For `rollback`: a revision that finished; by default the last one before the present.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub revision: Option<u64>,
+    /// For `restart`: one service; by default all but the jobs.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub service: Option<String>,
+    /// For `restart`: skips the waves.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub now: bool,
 }
 
-/// A step, as `weft rollout` and `weft rollback` name it.
+impl From<FleetAction> for FleetRequest {
+    fn from(action: FleetAction) -> Self {
+        Self {
+            action,
+            revision: None,
+            service: None,
+            now: false,
+        }
+    }
+}
+
+/// A step, as `weft rollout`, `weft rollback` and `weft restart` name it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum FleetAction {
@@ -135,6 +155,8 @@ pub enum FleetAction {
     Prune,
     /// Takes all sites to an earlier revision, without waves.
     Rollback,
+    /// Starts a revision that replaces instances, and resolves their tags anew.
+    Restart,
 }
 
 /// A change of the values that fleets give one cluster's members.

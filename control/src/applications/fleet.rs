@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use clap::{Args, Subcommand};
 use control_api::{
     fleet::{Fleet, FleetAction, FleetPhase, FleetRequest},
-    http::Changed,
+    http::{Changed, List},
 };
 use control_model::name::AppName;
 
@@ -63,10 +63,7 @@ impl Rollout {
         match self {
             Self::Status(it) => {
                 let (leads, name) = (&it.common.leads, it.fleet.to_string());
-                let undoing = match ask(leads, &name)?.undone {
-                    Some(_) => Undoing::IsWanted,
-                    None => Undoing::Fails,
-                };
+                let undoing = Undoing::from_now(&ask(leads, &name)?);
                 let waited = wait(leads, &name, &it.wait, undoing);
                 let text = |fleet: &Fleet| match it.all {
                     true => show::fleet::whole_status(fleet),
@@ -74,24 +71,32 @@ impl Rollout {
                 };
                 it.common.write(&ask(leads, &name)?, text).and(waited)
             }
-            Self::Pause(it) => it.run(FleetAction::Pause, None),
-            Self::Promote(it) => it.run(FleetAction::Promote, None),
-            Self::Abort(it) => it.run(FleetAction::Abort, None),
-            Self::Prune(it) => it.run(FleetAction::Prune, None),
+            Self::Pause(it) => it.run(&FleetAction::Pause.into()),
+            Self::Promote(it) => it.run(&FleetAction::Promote.into()),
+            Self::Abort(it) => it.run(&FleetAction::Abort.into()),
+            Self::Prune(it) => it.run(&FleetAction::Prune.into()),
         }
     }
 }
 
 impl Step {
-    pub(super) fn run(self, action: FleetAction, revision: Option<u64>) -> anyhow::Result<()> {
+    pub(super) fn run(self, step: &FleetRequest) -> anyhow::Result<()> {
         let (name, leads) = (self.fleet.to_string(), &self.common.leads);
         let path = format!("/v1/fleets/{name}/rollout");
-        let request = ApiRequest::post(&path).json(&FleetRequest { action, revision })?;
+        let request = ApiRequest::post(&path).json(step)?;
         let changed: Changed = leads.ask(&request.keyed(self.once.key()))?;
-        let revision = ask(leads, &name)?.revision;
+        let fleet = ask(leads, &name)?;
+        let revision = fleet.revision;
         let going = format!("goes to revision {revision}; the next weft apply overrides this");
-        let (text, undoing) = match action {
+        let pace = if step.now {
+            "in all sites at once"
+        } else {
+            "in waves"
+        };
+        let restarting = format!("restarts {pace}, as revision {revision}");
+        let (text, undoing) = match step.action {
             _ if !changed.changed => ("is as it was", Undoing::IsWanted),
+            FleetAction::Restart => (&*restarting, Undoing::from_now(&fleet)),
             FleetAction::Pause => ("is paused", Undoing::Fails),
             FleetAction::Promote => ("goes on", Undoing::Fails),
             FleetAction::Prune => (
@@ -113,6 +118,42 @@ pub(super) enum Undoing {
     IsWanted,
 }
 
+impl Undoing {
+    /// An earlier undo does not fail the wait.
+    fn from_now(fleet: &Fleet) -> Self {
+        match fleet.undone {
+            Some(_) => Self::IsWanted,
+            None => Self::Fails,
+        }
+    }
+}
+
+/// The fleets that a caller may see, without their sites.
+pub(super) fn list(leads: &Leads) -> anyhow::Result<Vec<Fleet>> {
+    let fleets: List<Fleet> = leads.ask(&ApiRequest::get("/v1/fleets?consistent=true"))?;
+    Ok(fleets.items)
+}
+
+/// Makes a change, and names the fleets in which it has started a revision.
+pub(super) fn noting_revisions<T>(
+    leads: &Leads,
+    change: impl FnOnce() -> anyhow::Result<T>,
+) -> anyhow::Result<T> {
+    let before = list(leads)?;
+    let result = change()?;
+    for Fleet { name, revision, .. } in list(leads).unwrap_or_default() {
+        if before
+            .iter()
+            .any(|it| it.name == name && it.revision != revision)
+        {
+            eprintln!(
+                "fleet {name} goes to revision {revision}: weft rollout status {name} --wait follows it"
+            );
+        }
+    }
+    Ok(result)
+}
+
 fn ask(leads: &Leads, name: &str) -> anyhow::Result<Fleet> {
     leads.ask(&ApiRequest::get(&format!("/v1/fleets/{name}")))
 }
@@ -124,7 +165,7 @@ pub(super) fn wait(leads: &Leads, name: &str, wait: &Wait, undoing: Undoing) -> 
         return Ok(());
     }
     let (started, line, mut shown) = (Instant::now(), Progress::new(), String::new());
-    let mut verdicts = None;
+    let (mut verdicts, mut awaited) = (None, None);
     loop {
         let fleet = ask(leads, name)?;
         let passed = fleet.revisions.last().map_or(&[][..], |it| &it.verdicts);
@@ -133,8 +174,21 @@ pub(super) fn wait(leads: &Leads, name: &str, wait: &Wait, undoing: Undoing) -> 
         }
         verdicts = Some(passed.len());
         let text = show::fleet::progress(&fleet);
-        let failure = match (&fleet.undone, fleet.phase) {
-            (Some(reason), _) if undoing == Undoing::Fails => {
+        let awaited = *awaited.get_or_insert(fleet.revision);
+        let own = fleet.revisions.iter().find(|it| it.revision == awaited);
+        let own = own.and_then(|it| {
+            Some(format!(
+                "revision {awaited} was undone: {}",
+                it.reason.as_ref()?
+            ))
+        });
+        let undone = fleet
+            .undone
+            .clone()
+            .filter(|_| undoing == Undoing::Fails)
+            .or(own);
+        let failure = match (undone, fleet.phase) {
+            (Some(reason), _) => {
                 format!(
                     "{name}: {reason}; its sites go back to revision {}",
                     fleet.stable

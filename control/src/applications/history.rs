@@ -2,7 +2,7 @@
 
 use clap::Args;
 use control_api::{
-    fleet::FleetAction,
+    fleet::{FleetAction, FleetRequest},
     http::{Changed, List, Move},
     rollout::{RollbackRequest, Scaling, ServiceRevision},
 };
@@ -221,7 +221,10 @@ impl Rollback {
                     wait: self.wait,
                     common: self.common,
                 };
-                return step.run(FleetAction::Rollback, self.to_revision);
+                return step.run(&FleetRequest {
+                    revision: self.to_revision,
+                    ..FleetAction::Rollback.into()
+                });
             }
         };
         let path = format!("/v1/services/{service}/rollback");

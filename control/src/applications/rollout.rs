@@ -1,4 +1,4 @@
-//! `weft restart`, `weft scale` and `--wait`.
+//! `weft scale` and `--wait`.
 
 use std::{cell::Cell, convert::Infallible, time::Duration};
 
@@ -518,33 +518,7 @@ impl Listener<Binding> for Move<'_> {
     }
 }
 
-/// Replaces all instances of a service, one after another.
-#[derive(Debug, Args)]
-pub(crate) struct Restart {
-    /// namespace/application/service.
-    service: ServiceName,
-    #[command(flatten)]
-    once: IdempotencyArgs,
-    #[command(flatten)]
-    wait: Wait,
-    #[command(flatten)]
-    common: Common,
-}
-
-impl Restart {
-    pub(crate) fn run(self) -> anyhow::Result<()> {
-        let path = format!("/v1/services/{}/restart", self.service);
-        let ask = ApiRequest::post(&path).keyed(self.once.key());
-        let text = |_: &Changed| {
-            let service = &self.service;
-            format!("the instances of {service} are replaced one after another")
-        };
-        self.common.answer(&ask, text)?;
-        wait_for(&self.wait, &self.common.leads, &self.service.app())
-    }
-}
-
-fn wait_for(wait: &Wait, leads: &Leads, application: &AppName) -> anyhow::Result<()> {
+pub(super) fn wait_for(wait: &Wait, leads: &Leads, application: &AppName) -> anyhow::Result<()> {
     wait.for_applications(leads, vec![application.to_string()])
 }
 

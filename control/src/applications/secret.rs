@@ -25,7 +25,7 @@ use crate::{
 /// Manages secrets: values that goal files refer to and that are never shown.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Secret {
-    /// Sets a secret from standard input or a file. Instances that start afterwards get the new value.
+    /// Sets a secret from standard input or a file. Instances that start afterwards get the new value, and a fleet rolls it out in waves.
     Set(Set),
     /// Lists the names of all secrets, and who uses them.
     List(List),
@@ -109,6 +109,9 @@ pub(crate) struct Set {
     /// Reads no value: the members of fleets get a random one in each cluster, or a new one in that of --cluster.
     #[arg(long, conflicts_with_all = ["file", "docker_server"])]
     generate: bool,
+    /// Skips the waves: all sites of a fleet restart with the value at once, and no rollback brings the old one back.
+    #[arg(long, conflicts_with_all = ["cluster", "generate"])]
+    now: bool,
     #[command(flatten)]
     common: Common,
 }
@@ -140,11 +143,21 @@ impl Set {
         path += match (self.generate, &self.cluster) {
             (true, Some(_)) => "?generate=true",
             (true, None) => "/generate",
+            (false, _) if self.now => "?now=true",
             (false, _) => "",
         };
-        let changed = set(&self.common.leads, &path, value)?;
+        let leads = &self.common.leads;
+        let changed = super::fleet::noting_revisions(leads, || set(leads, &path, value))?;
         let text = |changed: &Changed| match changed.changed {
-            true => format!("secret {name} is set; running instances get it after weft restart"),
+            true if self.now => format!(
+                "secret {name} is set, and the fleets that use it restart; other instances get it after weft restart"
+            ),
+            true if self.cluster.is_some() || self.generate => {
+                format!("secret {name} is set; running instances get it after weft restart")
+            }
+            true => format!(
+                "secret {name} is set; running instances outside fleets get it after weft restart"
+            ),
             false if self.generate => {
                 format!(
                     "secret {name} is generated already, and keeps its values; for a new one in a site, add --cluster"

@@ -335,7 +335,8 @@ impl Push {
         let Upload {
             name, namespace, ..
         } = &upload;
-        common.write(&upload.send(&common.leads)?, |_| format!("{name} is pushed to namespace {namespace}; a service that runs it already keeps its image until weft restart"))
+        let sent = super::fleet::noting_revisions(&common.leads, || upload.send(&common.leads))?;
+        common.write(&sent, |_| format!("{name} is pushed to namespace {namespace}; outside fleets, a service that runs it already keeps its image until weft restart"))
     }
 }
 

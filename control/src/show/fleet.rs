@@ -100,10 +100,14 @@ fn status(fleet: &Fleet, groups: Vec<Vec<&FleetSite>>) -> String {
     for (age, it) in fleet.revisions.iter().rev().enumerate() {
         let reason = it.reason.as_ref().map(|it| format!(": {it}"));
         let (state, reason) = (it.state.replace('_', " "), reason.unwrap_or_default());
-        let since = moment(it.since_ms);
+        let (since, cause) = (
+            moment(it.since_ms),
+            it.cause.as_ref().map(|it| format!(", for {it}")),
+        );
         lines.push(format!(
-            "revision {} of {since} UTC: {state}{reason}",
-            it.revision
+            "revision {} of {since} UTC{}: {state}{reason}",
+            it.revision,
+            cause.unwrap_or_default()
         ));
         let verdicts = it.verdicts.iter().filter(|_| age == 0);
         lines.extend(verdicts.map(|it| format!("  wave {} {}", it.wave, it.text)));

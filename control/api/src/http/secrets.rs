@@ -10,6 +10,8 @@ use utoipa::{IntoParams, ToSchema};
 pub struct SecretQuery {
     /// An application of the namespace that gets the value only with its next goal. Its earlier versions keep theirs.
     pub application: Option<String>,
+    /// Skips the waves of fleets: all their revisions get the value, and their services that use it restart at once.
+    pub now: bool,
 }
 
 /// Options for setting a secret's values for the members of fleets.

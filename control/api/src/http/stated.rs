@@ -66,6 +66,12 @@ pub struct StatementRequest {
     /// The facts to take from the agent as it reports them now: `namespaces`, `region`, `tier` or `labels`. `share` goes back to the leads' setting.
     #[schema(value_type = Vec<String>)]
     pub unset: BTreeSet<Fact>,
+    /// Single labels to set; null removes one. The cluster's other labels stay.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub labels: BTreeMap<String, Option<String>>,
+    /// Confirms that members of fleets may stop. Without it, a change that would stop one is refused.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub yes: bool,
 }
 
 /// A cluster's stated facts after a change.

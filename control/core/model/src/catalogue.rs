@@ -131,6 +131,9 @@ catalogue! {
     ClusterInUse = "cluster-in-use", "operations/clusters.md", ["cannot be forgotten"],
         "instances are bound to the cluster, or may still run there",
         "run `weft cluster drain` and stop its agent first, or add `--abandon` if the cluster will never return";
+    StopsMembers = "stops-members", "fleets.md", ["would take ... out of its fleet"],
+        "the cluster's new labels or namespaces no longer fit a fleet that it runs. `--labels` replaces all labels",
+        "change single labels with `--label KEY=VALUE` and `--label KEY-`, or pass `--yes` to stop the member";
     JoinRefused = "join-refused", "install.md", ["cannot be joined", "cannot join", "certificate for ... is revoked"],
         "the join string is used up or has expired, the name is taken, or the identity was revoked",
         "join with a new string from `weft cluster join-string` or `weft node join-string`, or under another name";

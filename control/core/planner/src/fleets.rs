@@ -2,13 +2,14 @@
 //!
 //! ```text
 //!  each planning step:  members::follow --> Update, Remove
-//!  each 5 s:            calls --> judge --> waves --> Pass, Hold, NextWave, Condemn
+//!  each 5 s:            calls --> judge --> waves --> Pass, Hold, NextWave, Condemn, or Update for one more site
 //! ```
 
 use control_model::name::Name;
 use control_state::{
+    applications::AppState,
     base::KnowledgeBase,
-    fleets::FleetState,
+    fleets::{FleetState, Site},
     query::fleets::{self, Readiness},
 };
 
@@ -50,6 +51,26 @@ pub struct SiteView<'a> {
 /// The sites of a fleet, in time linear in their services.
 #[must_use]
 pub fn sites<'a>(kb: &'a KnowledgeBase, fleet: &'a FleetState, now_ms: u64) -> Vec<SiteView<'a>> {
+    sites_by(kb, fleet, |member, _| fleets::readiness(kb, member, now_ms))
+}
+
+/// The sites as a wave sees them: without the services that were broken before.
+fn judged_sites<'a>(
+    kb: &'a KnowledgeBase,
+    fleet: &'a FleetState,
+    now_ms: u64,
+) -> Vec<SiteView<'a>> {
+    sites_by(kb, fleet, |member, site| match site {
+        Some(it) => fleets::readiness_without(kb, member, &it.excused, now_ms),
+        None => fleets::readiness(kb, member, now_ms),
+    })
+}
+
+fn sites_by<'a>(
+    kb: &'a KnowledgeBase,
+    fleet: &'a FleetState,
+    readiness: impl Fn(&AppState, Option<&Site>) -> Readiness,
+) -> Vec<SiteView<'a>> {
     let view = |cluster: &'a Name, is_leaving: bool| {
         let member = fleets::member(kb, &fleet.goal.name, cluster);
         let site = fleet.sites.get(cluster);
@@ -61,7 +82,7 @@ pub fn sites<'a>(kb: &'a KnowledgeBase, fleet: &'a FleetState, now_ms: u64) -> V
             _ if kb.clusters().is_lost(cluster) => SiteState::Offline,
             (_, Some(reason)) => SiteState::Blocked(reason),
             (Some(member), None) if site.is_none_or(|it| !it.is_outdated) => {
-                match fleets::readiness(kb, member, now_ms) {
+                match readiness(member, site) {
                     Readiness::Ready => SiteState::Ready,
                     Readiness::Waiting(reason) => SiteState::Waiting(reason),
                     Readiness::Failed(reason) => SiteState::Failed(reason),

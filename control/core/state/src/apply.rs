@@ -21,7 +21,7 @@ use self::{
     },
 };
 use crate::{
-    access::{Grants, History, invalid, short},
+    access::{Grants, invalid, short},
     backup,
     base::KnowledgeBase,
     command::{Batch, Command, Once, Signed},
@@ -273,9 +273,7 @@ fn apply_one(kb: &mut KnowledgeBase, command: &Command) -> Outcome {
             namespace,
             name,
             digest,
-        } => kb
-            .applications
-            .push_image(&kb.meta, namespace, name, digest.as_deref()),
+        } => fleets::push_image(kb, namespace, name, digest.as_deref()),
         Command::DenyPrivileges { namespace } => {
             namespaces::deny_privileges(&kb.bindings, &kb.applications, &mut kb.access, namespace)
         }
@@ -323,20 +321,18 @@ fn apply_one(kb: &mut KnowledgeBase, command: &Command) -> Outcome {
             namespace,
             name,
             value,
-        } => kb.access.set_secret(&kb.meta, namespace, name, value, None),
+        } => fleets::set_secret(kb, (namespace, name), value, None),
+        Command::ReplaceSecret {
+            namespace,
+            name,
+            value,
+        } => fleets::replace_secret(kb, (namespace, name), value),
         Command::StageSecret {
             namespace,
             name,
             value,
             history,
-        } => kb.access.stage_secret(
-            &kb.meta,
-            &kb.bindings,
-            &kb.applications,
-            (namespace, name),
-            value,
-            History::clone(history),
-        ),
+        } => fleets::set_secret(kb, (namespace, name), value, Some(history)),
         Command::NoteFolder {
             application,
             folder,

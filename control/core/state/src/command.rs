@@ -293,7 +293,13 @@ pub enum Command {
         service: ServiceName,
         replicas: u32,
     },
-    /// Creates or overwrites a secret.
+    /// Overwrites a secret for all revisions of fleets too, and restarts their members' services.
+    ReplaceSecret {
+        namespace: Name,
+        name: Name,
+        value: Value,
+    },
+    /// Creates or overwrites a secret. A fleet that uses it starts a revision.
     SetSecret {
         /// The namespace whose goals may name it.
         namespace: Name,
@@ -527,6 +533,7 @@ impl Command {
             | Self::Unbind { .. }
             // Services wait for the secrets that they name.
             | Self::SetSecret { .. }
+            | Self::ReplaceSecret { .. }
             | Self::StageSecret { .. }
             | Self::ChangeSiteSecret { .. }
             | Self::DeleteSecret { .. }

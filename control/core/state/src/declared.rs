@@ -29,7 +29,7 @@ use crate::{
     applications::Applications,
     clusters::Clusters,
     marks::{NodeKey, ObjectKey, Touch},
-    meta::Meta,
+    meta::{Meta, is_zero},
     numbers::{self, Numbers},
     part::part,
 };
@@ -72,10 +72,6 @@ pub struct Declared {
     /// The policies of each import's earlier addresses, which callers may have looked up.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub earlier_policies: BTreeMap<ServiceName, BTreeSet<PolicyName>>,
-}
-
-fn is_zero<T: Default + PartialEq>(number: &T) -> bool {
-    *number == T::default()
 }
 
 /// One change of a cluster's declarations.

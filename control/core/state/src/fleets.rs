@@ -8,7 +8,10 @@
 //!
 //! A revision is logged once. The leader then names the sites that get it, and each lead expands their members itself.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use control_model::{
     goal::{
@@ -20,14 +23,16 @@ use control_model::{
 };
 use serde::{Deserialize, Serialize};
 
+pub use self::revisions::{Fate, Revision, SecretRevisions};
 use crate::{
     access::invalid,
-    applications::HISTORY,
     log_time::log_times,
     meta::Meta,
     outcome::{Applied, Outcome, Refusal},
     part::part,
 };
+
+mod revisions;
 
 part! {
     /// The fleets, and the values that their members get.
@@ -53,28 +58,16 @@ pub struct FleetState {
     pub sites: BTreeMap<Name, Site>,
     /// Counts the changes, so that an outdated decision is refused.
     pub generation: u64,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub departed: Option<Departed>,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Revision {
-    pub goal: Arc<Application>,
-    /// Log time at which it was applied.
-    pub since_ms: u64,
-    pub fate: Fate,
-    /// The digest of each service, as the first site resolved it.
-    pub images: BTreeMap<Name, Arc<ResolvedImage>>,
-    /// By wave, from 0.
-    pub verdicts: BTreeMap<u32, Verdict>,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Fate {
-    RollingOut,
-    Finished,
-    Replaced,
-    /// With the reason.
-    Undone(String),
+/// The members that have stopped lately because their clusters no longer matched.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Departed {
+    pub count: usize,
+    /// Log time of the last.
+    pub last_ms: u64,
 }
 
 /// The grounds on which a wave passed.
@@ -117,12 +110,15 @@ pub struct Site {
     pub wave: Option<u32>,
     /// Log time.
     pub since_ms: u64,
-    /// True if its member was ready before, so that a failure now speaks against the revision.
+    /// True if its member was ready before, apart from the `excused` services, so that a failure now speaks against the revision.
     pub was_ready: bool,
     /// The reason why the member could not be made. An earlier one goes on.
     pub refusal: Option<String>,
     /// True if the attempt is to be repeated, as after a change of the cluster's values.
     pub is_outdated: bool,
+    /// The services that were not ready before, and that the revision leaves as they are. They say nothing about it.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub excused: BTreeSet<Name>,
 }
 
 /// One change of a fleet.
@@ -145,6 +141,13 @@ pub enum FleetStep {
     Prune,
     /// To this finished revision, or else to the last other one.
     RollBack(Option<u64>),
+    /// Starts a revision that replaces the instances of one service, or else of all but the jobs.
+    Restart {
+        service: Option<Name>,
+        skips_waves: bool,
+    },
+    /// Ends the count of [`FleetState::departed`].
+    ForgetDepartures,
 }
 
 impl FleetStep {
@@ -156,6 +159,7 @@ impl FleetStep {
             Self::Abort => "abort the rollout of",
             Self::Prune => "remove the members that have left",
             Self::RollBack(_) => "roll back",
+            Self::Restart { .. } => "restart",
             _ => "advance",
         }
     }
@@ -163,7 +167,8 @@ impl FleetStep {
 
 log_times! {
     Fleets: fleets;
-    FleetState: revisions, rollout, sites;
+    FleetState: revisions, rollout, sites, departed;
+    Departed: last_ms;
     Revision: since_ms, verdicts;
     Verdict: at_ms;
     Rollout: since_ms;
@@ -247,67 +252,6 @@ impl FleetState {
 }
 
 impl Fleets {
-    /// Takes a checked goal. `highest` is the highest revision that any member has, which may be from a lost history.
-    pub(crate) fn put_goal(&mut self, meta: &Meta, goal: &Application, highest: u64) -> Applied {
-        let (goal, now_ms) = (Arc::new(goal.clone()), meta.log_time_ms());
-        let revision = |fate| Revision {
-            goal: goal.clone(),
-            since_ms: now_ms,
-            fate,
-            images: BTreeMap::new(),
-            verdicts: BTreeMap::new(),
-        };
-        let Some(fleet) = self.fleets.get_mut(&goal.name).map(Arc::make_mut) else {
-            // No site has anything that waves could protect.
-            let number = highest.saturating_add(1);
-            let fleet = FleetState {
-                goal: goal.clone(),
-                requested: number,
-                stable: number,
-                revisions: [(number, revision(Fate::Finished))].into(),
-                rollout: None,
-                sites: BTreeMap::new(),
-                generation: 1,
-            };
-            self.fleets.insert(goal.name.clone(), Arc::new(fleet));
-            return Applied::Generation(1);
-        };
-        let is_same =
-            |number| (fleet.revisions.get(&number)).is_some_and(|it| it.goal.is_revision_of(&goal));
-        let (is_target, is_stable) = (is_same(fleet.target()), is_same(fleet.stable));
-        if is_target && fleet.goal == goal {
-            return Applied::Unchanged;
-        }
-        if is_stable {
-            fleet.end_rollout(Fate::Undone(
-                "the earlier goal was applied again".to_owned(),
-            ));
-        } else if !is_target {
-            fleet.end_rollout(Fate::Replaced);
-            let number = fleet.newest().max(highest).saturating_add(1);
-            let mut new = revision(Fate::RollingOut);
-            if let Some(stable) = fleet.revisions.get(&fleet.stable) {
-                new.images.clone_from(&stable.images);
-                (new.images).retain(|it, _| stable.goal.services.get(it) == goal.services.get(it));
-            }
-            fleet.revisions.insert(number, new);
-            let oldest = fleet.revisions.keys().find(|it| **it != fleet.stable);
-            if let Some(&oldest) = oldest.filter(|_| fleet.revisions.len() > HISTORY + 1) {
-                fleet.revisions.remove(&oldest);
-            }
-            fleet.rollout = Some(Rollout {
-                revision: number,
-                wave: 0,
-                since_ms: now_ms,
-                is_paused: false,
-                hold: None,
-            });
-        }
-        (fleet.requested, fleet.goal) = (fleet.target(), goal);
-        fleet.generation = fleet.generation.saturating_add(1);
-        Applied::Changed
-    }
-
     pub(crate) fn remove_fleet(&mut self, name: &AppName) {
         self.fleets.remove(name);
     }
@@ -325,6 +269,16 @@ impl Fleets {
             (Some(fleet), None) => fleet.sites.remove(cluster),
             (None, _) => None,
         };
+    }
+
+    /// Counts members that have stopped, or with `None` ends the count.
+    pub(crate) fn count_departures(&mut self, meta: &Meta, name: &AppName, count: Option<usize>) {
+        if let Some(fleet) = self.change(name) {
+            fleet.departed = count.map(|count| Departed {
+                count: count + fleet.departed.map_or(0, |it| it.count),
+                last_ms: meta.log_time_ms(),
+            });
+        }
     }
 
     pub(crate) fn outdate_site(&mut self, name: &AppName, cluster: &Name) {
@@ -351,6 +305,18 @@ impl Fleets {
                     return Ok(Applied::Unchanged);
                 }
             }
+            (
+                FleetStep::Restart {
+                    service,
+                    skips_waves,
+                },
+                _,
+            ) => {
+                fleet.restart(service.as_ref(), now_ms)?;
+                if *skips_waves {
+                    fleet.finish_at_once()?;
+                }
+            }
             (_, None) => {
                 let problem = format!(
                     "{name} has no rollout under way: weft rollout status {name} shows how the last one ended"
@@ -369,7 +335,13 @@ impl Fleets {
             (FleetStep::NextWave, _) => fleet.next_wave(now_ms),
             (FleetStep::Condemn(reason), _) => fleet.end_rollout(Fate::Undone(reason.clone())),
             (FleetStep::Abort, _) => fleet.end_rollout(Fate::Undone("aborted".to_owned())),
-            (FleetStep::Update(_) | FleetStep::Remove(_) | FleetStep::Prune, _) => {
+            (
+                FleetStep::Update(_)
+                | FleetStep::Remove(_)
+                | FleetStep::Prune
+                | FleetStep::ForgetDepartures,
+                _,
+            ) => {
                 return Ok(Applied::Unchanged);
             }
         }

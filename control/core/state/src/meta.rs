@@ -343,6 +343,6 @@ fn default_lease_ms() -> u64 {
     10_000
 }
 
-pub(crate) fn is_zero(number: &u64) -> bool {
-    *number == 0
+pub(crate) fn is_zero<T: Default + PartialEq>(number: &T) -> bool {
+    *number == T::default()
 }

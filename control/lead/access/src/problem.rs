@@ -60,6 +60,16 @@ impl Refusal {
         refusal
     }
 
+    /// A change of a cluster's facts would stop these members of fleets.
+    pub fn stops_members(members: &str) -> Self {
+        let error = format!("this would take {members} out of its fleet, and stop it");
+        Self::new(StatusCode::CONFLICT, error)
+            .hint(
+                "--label KEY=VALUE changes one label and keeps the others; --yes confirms the stop",
+            )
+            .code(MessageCode::StopsMembers)
+    }
+
     pub fn missing(kind: &str, name: &str, hint: &str) -> Self {
         Self::new(StatusCode::NOT_FOUND, format!("no {kind} {name}"))
             .hint(hint)

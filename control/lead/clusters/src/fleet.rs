@@ -161,6 +161,7 @@ fn revision((number, revision): (&u64, &Revision)) -> FleetRevision {
         revision: *number,
         state: state.to_owned(),
         reason,
+        cause: revision.cause.clone(),
         since_ms: revision.since_ms,
         digests: images
             .map(|(name, it)| (name.to_string(), it.digest.clone()))

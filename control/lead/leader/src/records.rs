@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 
 /// The accounts in one answer: about 2 MB.
 const PAGE_ACCOUNTS: usize = 15_000;
-/// A fleet's tallies take about 400 bytes per site and service, so they are renewed only this often between waves.
+/// A fleet's tallies take about 900 bytes per site and service or link, so they are renewed only this often between waves.
 const BASELINES_INTERVAL_MS: u64 = 300_000;
 /// Older baselines are no standard for present calls. They remain after a leader that keeps none.
 const BASELINES_LIFETIME_MS: u64 = 3 * BASELINES_INTERVAL_MS;

@@ -64,6 +64,7 @@ impl Live {
                 ..NetworkLoad::default()
             },
             calls: Calls {
+                forbidden: BTreeMap::new(),
                 services: only(&self.calls.services, |it, _| it.is_of(app)),
                 links: only(&self.calls.links, |from, links| {
                     from.is_of(app) || links.keys().any(|to| to.is_of(app))

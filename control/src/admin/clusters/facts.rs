@@ -3,6 +3,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     convert::Infallible,
+    io::{IsTerminal, stdin},
 };
 
 use anyhow::ensure;
@@ -13,6 +14,7 @@ use control_api::{
     join::LeadJoinString,
 };
 use control_model::{
+    catalogue::MessageCode,
     facts::stated::{Fact, StatedFacts},
     goal::Tier,
     name::Name,
@@ -23,7 +25,7 @@ use weft_explain::show::units::counted;
 use super::{Invite, reusable, some_of};
 use crate::{
     admin::as_lead::{AsLead, check_routable},
-    client::ApiRequest,
+    client::{ApiRequest, codes_of},
     user::Common,
 };
 
@@ -100,16 +102,34 @@ impl FactArgs {
     }
 }
 
+/// Asks at a terminal whether a refused change is meant.
+fn is_confirmed(refusal: &anyhow::Error) -> anyhow::Result<bool> {
+    if !codes_of(refusal).contains(&MessageCode::StopsMembers) || !stdin().is_terminal() {
+        return Ok(false);
+    }
+    eprint!("{refusal}\nGo on? [y/N] ");
+    let mut answer = String::new();
+    stdin().read_line(&mut answer)?;
+    let is_yes = ["y", "yes"].contains(&&*answer.trim().to_lowercase());
+    ensure!(is_yes, "nothing was changed");
+    Ok(true)
+}
+
 fn state(
     common: &Common,
     name: &Name,
-    set: Stated,
-    unset: BTreeSet<Fact>,
+    request: StatementRequest,
 ) -> anyhow::Result<StatementResult> {
     let path = format!("/v1/clusters/{name}/facts");
-    let result: StatementResult = common
-        .leads
-        .ask(&ApiRequest::post(&path).json(&StatementRequest { set, unset })?)?;
+    let ask =
+        |request: &StatementRequest| common.leads.ask(&ApiRequest::post(&path).json(request)?);
+    let result: StatementResult = match ask(&request) {
+        Err(refusal) if is_confirmed(&refusal)? => ask(&StatementRequest {
+            yes: true,
+            ..request
+        })?,
+        result => result?,
+    };
     if !result.ruled_out.is_empty() {
         let slots = Vec::from_iter(result.ruled_out.iter().map(String::as_str));
         eprintln!(
@@ -138,14 +158,29 @@ pub(crate) struct Set {
     /// Take these facts as the cluster's agent reports them now: namespaces, region, tier or labels. share goes back to the leads' setting.
     #[arg(long, value_name = "FACTS", value_delimiter = ',', value_parser = fact)]
     unset: Vec<Fact>,
+    /// Set one label with KEY=VALUE, or remove it with KEY-, and keep the others. May be repeated.
+    #[arg(long, value_name = "KEY=VALUE", value_parser = label, conflicts_with = "labels")]
+    label: Vec<(String, Option<String>)>,
+    /// Do not ask if the change stops the cluster's member of a fleet.
+    #[arg(long)]
+    yes: bool,
     /// A value for `${values.NAME}` in fleets. The cluster's members get it at once. May be repeated.
-    #[arg(long = "value", value_name = "NAME=TEXT", value_parser = value, conflicts_with_all = ["FactArgs", "unset"])]
+    #[arg(long = "value", value_name = "NAME=TEXT", value_parser = value, conflicts_with_all = ["FactArgs", "unset", "label"])]
     values: Vec<(String, String)>,
     /// Leave this value to the fleets' defaults again. May be repeated.
-    #[arg(long, value_name = "NAME", conflicts_with_all = ["FactArgs", "unset"])]
+    #[arg(long, value_name = "NAME", conflicts_with_all = ["FactArgs", "unset", "label"])]
     unset_value: Vec<String>,
     #[command(flatten)]
     common: Common,
+}
+
+fn label(text: &str) -> Result<(String, Option<String>), &'static str> {
+    match (text.split_once('='), text.strip_suffix('-')) {
+        _ if text.contains(',') => Err("give --label once for each label"),
+        (Some((key, value)), _) => Ok((key.trim().to_owned(), Some(value.trim().to_owned()))),
+        (None, Some(key)) => Ok((key.trim().to_owned(), None)),
+        (None, None) => Err("write KEY=VALUE to set a label, or KEY- to remove it"),
+    }
 }
 
 fn value(text: &str) -> Result<(String, String), &'static str> {
@@ -187,8 +222,8 @@ impl Set {
         }
         let set = self.facts.checked()?;
         ensure!(
-            !set.is_empty() || !self.unset.is_empty(),
-            "nothing to set: pass --namespaces, --region, --tier, --labels, --share, --value or --unset"
+            !set.is_empty() || !self.unset.is_empty() || !self.label.is_empty(),
+            "nothing to set: pass --namespaces, --region, --tier, --label, --labels, --share, --value or --unset"
         );
         if let Some(both) = self.unset.iter().find(|it| set.text(**it).is_some()) {
             anyhow::bail!(
@@ -196,8 +231,13 @@ impl Set {
                 both.as_str()
             );
         }
-        let unset = self.unset.into_iter().collect();
-        let result = state(&self.common, &self.name, set.into(), unset)?;
+        let request = StatementRequest {
+            set: set.into(),
+            unset: self.unset.into_iter().collect(),
+            labels: self.label.into_iter().collect(),
+            yes: self.yes,
+        };
+        let result = state(&self.common, &self.name, request)?;
         (self.common).write(&result, |it| describe(&self.name, &it.stated))
     }
 }
@@ -234,7 +274,11 @@ impl InviteCluster {
         }
         // The facts are in force before anybody has the string.
         let state_facts = || {
-            let stated = state(common, name, set.clone().into(), BTreeSet::new())?.stated;
+            let request = StatementRequest {
+                set: set.clone().into(),
+                ..StatementRequest::default()
+            };
+            let stated = state(common, name, request)?.stated;
             if stated != Stated::default() {
                 eprintln!("{}", describe(name, &stated));
             }

@@ -21,7 +21,6 @@ pub(crate) fn full_name(secret: &Secret) -> String {
 pub(crate) struct SecretWrite<'a> {
     secret: &'a Secret,
     exists: bool,
-    is_of_fleet: bool,
 }
 
 /// The secrets to set. One that another application uses is refused, or left alone if both use it already.
@@ -59,7 +58,6 @@ pub(crate) fn plan<'a>(leads: &Leads, files: &'a [File]) -> anyhow::Result<Vec<S
             writes.push(SecretWrite {
                 secret,
                 exists: known.is_some(),
-                is_of_fleet,
             });
             continue;
         };
@@ -82,9 +80,6 @@ impl SecretWrite<'_> {
         let Changed { changed, .. } = answer
             .with_context(|| format!("failed to set the secret {name}, so no goal was applied"))?;
         match (changed, self.exists) {
-            (true, true) if self.is_of_fleet => eprintln!(
-                "warning: secret {name} has a new value, which every site gets at its next start, outside the waves"
-            ),
             (true, true) => eprintln!("secret {name} has a new value, which this update brings"),
             (true, false) => eprintln!("secret {name} is set"),
             (false, _) => {}

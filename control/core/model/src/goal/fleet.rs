@@ -106,7 +106,9 @@ impl Fleet {
     /// The sites that may fail among so many updated ones.
     #[must_use]
     pub fn tolerated_failures(&self, updated: u32) -> u32 {
-        let most = self.max_failed.unwrap_or(DEFAULT_MAX_FAILED).floor(updated);
+        // By default one site alone condemns nothing while another has the revision too.
+        let default = || DEFAULT_MAX_FAILED.floor(updated).max(1);
+        let most = self.max_failed.map_or_else(default, |it| it.floor(updated));
         most.min(updated.saturating_sub(1))
     }
 }
@@ -207,16 +209,26 @@ impl Service {
         let words = self.command.iter_mut().chain(&mut self.runtime.args);
         self.env.values_mut().chain(words).chain(files)
     }
+
+    /// True if the values of a fleet have given both the same texts.
+    #[must_use]
+    pub fn has_texts_of(&self, other: &Self) -> bool {
+        self.clone().templated().eq(other.clone().templated())
+    }
 }
 
 impl Application {
-    /// Makes a fleet of a converted goal, whose texts are no templates.
+    /// Makes a fleet of a converted goal. Only its variables have placeholders: other software's files and scripts use the same syntax.
     #[must_use]
     pub fn into_fleet(mut self, selector: ClusterSelector) -> Self {
-        for text in self.services.values_mut().flat_map(Service::templated) {
-            for prefix in PREFIXES {
-                *text = text.replace(prefix, &format!("${prefix}"));
+        for service in self.services.values_mut() {
+            let env = std::mem::take(&mut service.env);
+            for text in service.templated() {
+                for prefix in PREFIXES {
+                    *text = text.replace(prefix, &format!("${prefix}"));
+                }
             }
+            service.env = env;
         }
         self.fleet = Some(Box::new(Fleet {
             selector,

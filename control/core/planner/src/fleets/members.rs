@@ -3,14 +3,17 @@
 use std::collections::BTreeSet;
 
 use control_model::{
-    goal::fleet::{Wave, WaveSites, stable_hash},
+    goal::{
+        Portion,
+        fleet::{Wave, WaveSites, stable_hash},
+    },
     name::Name,
 };
 use control_state::{
     base::KnowledgeBase,
     clusters::Cluster,
     command::Command,
-    fleets::{Fate, FleetState, FleetStep},
+    fleets::{Departed, Fate, FleetState, FleetStep},
     query::fleets::{self, Readiness},
 };
 
@@ -19,11 +22,19 @@ const BATCH: usize = 32;
 /// A blocked site is tried again after this time, since a quota or a port may have become free.
 const RETRY_MS: u64 = 300_000;
 
+/// Members that stop within this time of each other count as one loss.
+const DEPARTURES_MS: u64 = 24 * 3_600_000;
+
 /// At most one command for each fleet.
 pub(crate) fn follow(kb: &KnowledgeBase, now_ms: u64) -> Vec<Command> {
     let step = |fleet: &FleetState| {
-        let leaving = fleets::departures(kb, fleet).due.into_iter().take(BATCH);
-        let leaving = Vec::from_iter(leaving.cloned());
+        let departures = fleets::departures(kb, fleet);
+        let is_past = |it: Departed| now_ms >= it.last_ms.saturating_add(DEPARTURES_MS);
+        // Time alone confirms nothing.
+        if departures.unconfirmed.is_empty() && fleet.departed.is_some_and(is_past) {
+            return Some(FleetStep::ForgetDepartures);
+        }
+        let leaving = Vec::from_iter(departures.due.into_iter().take(BATCH).cloned());
         if !leaving.is_empty() {
             return Some(FleetStep::Remove(leaving));
         }
@@ -91,6 +102,10 @@ pub(super) fn selects(waves: &[Wave], cluster: &Cluster) -> bool {
 /// The number of sites that must be updated after these waves, whatever their selectors say.
 pub(super) fn quota(waves: &[Wave], sites: usize) -> usize {
     let sizes = waves.iter().filter_map(|it| match it.sites {
+        // One site alone proves little. Another must be left to compare with.
+        WaveSites::UpTo(size @ Portion::Percent(_)) if sites > 2 => {
+            Some(size.ceil(sites as u32).max(2) as usize)
+        }
         WaveSites::UpTo(size) => Some(size.ceil(sites as u32) as usize),
         WaveSites::Selected(_) => None,
     });

@@ -57,7 +57,7 @@ pub fn preview(kb: &KnowledgeBase, name: &AppName, calls: Option<&Calls>) -> Opt
     }
     let warnings = &mut preview.warnings;
     if matching.is_empty() {
-        let text = "no cluster matches spec.fleet.clusterSelector: label some with weft cluster set NAME --labels";
+        let text = "no cluster matches spec.fleet.clusterSelector: label some with weft cluster set NAME --label KEY=VALUE";
         warnings.push(text.to_owned());
     }
     let blocked = matching.iter().filter_map(|(cluster, _)| {
@@ -88,7 +88,10 @@ pub fn preview(kb: &KnowledgeBase, name: &AppName, calls: Option<&Calls>) -> Opt
                 first_wave[0]
             ));
         }
-        let services = changed_services(fleet).into_iter();
+        let services = changed_services(fleet)
+            .into_iter()
+            .filter(|it| it.1)
+            .map(|it| it.0);
         warnings.extend(services.filter_map(|it| blind_spot(fleet, it, calls?, &first_wave)));
     }
     Some(preview)

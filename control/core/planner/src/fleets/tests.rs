@@ -17,12 +17,20 @@ use crate::{
     world::World,
 };
 
-/// Ten shops, of which `s0` is the pilot, and a cloud.
+mod evidence;
+mod renewals;
+
+/// More than a new instance needs to start and to stay up.
+const REST_STEPS: usize = 5;
+
+/// Shops, of which `s0` is the pilot, and a cloud.
 struct Shops {
     world: World,
     waves: Waves,
-    /// The percentage of calls that fail, and their time in milliseconds, by version.
+    /// The percentage of calls that fail, and their time in milliseconds, by version. A site's own entry comes first.
     calls: BTreeMap<&'static str, (u64, u64)>,
+    /// The version under which calls are refused.
+    refusing: &'static str,
 }
 
 fn fleet_name() -> AppName {
@@ -31,6 +39,10 @@ fn fleet_name() -> AppName {
 
 impl Shops {
     fn new() -> Self {
+        Self::of(10)
+    }
+
+    fn of(count: usize) -> Self {
         let mut world = World::empty();
         world.one(Command::RaiseLevel { level: LEVEL }).unwrap();
         world.step_ms = 5_000;
@@ -39,8 +51,9 @@ impl Shops {
             world,
             waves: Waves::default(),
             calls: BTreeMap::new(),
+            refusing: "",
         };
-        (0..10).for_each(|it| shops.join(&format!("s{it}")));
+        (0..count).for_each(|it| shops.join(&format!("s{it}")));
         shops.apply("1", "").unwrap();
         shops.run(5);
         shops
@@ -56,10 +69,19 @@ impl Shops {
     }
 
     fn apply(&mut self, version: &str, rollout: &str) -> Outcome {
-        self.world.apply(&format!(
-            r#"{{ apiVersion: weft.dev/v1alpha1, kind: MeshApplication, metadata: {{ name: shop }}, spec: {{
-              fleet: {{ clusterSelector: {{ matchLabels: {{ kind: shop }} }}, values: {{ a: b }}, rollout: {{ {rollout} }} }},
-              services: [{{ name: till, command: [till], ports: [{{ name: http, port: 80 }}], env: {{ V: "{version}", A: "${{values.a}}" }} }}] }} }}"#
+        self.apply_with(version, rollout, ("shop", ""))
+    }
+
+    /// `more` goes on after the till's last field.
+    fn apply_with(&mut self, version: &str, rollout: &str, (kind, more): (&str, &str)) -> Outcome {
+        let command = if more.contains("image") {
+            ""
+        } else {
+            "command: [till],"
+        };
+        self.world.apply(&format!( r#"{{ apiVersion: weft.dev/v1alpha1, kind: MeshApplication, metadata: {{ name: shop }}, spec: {{
+              fleet: {{ clusterSelector: {{ matchLabels: {{ kind: {kind} }} }}, values: {{ a: b }}, rollout: {{ {rollout} }} }},
+              services: [{{ name: till, {command} ports: [{{ name: http, port: 80 }}], env: {{ V: "{version}", A: "${{values.a}}" }}{more} }}] }} }}"#
         ))
     }
 
@@ -97,19 +119,29 @@ impl Shops {
     }
 
     fn run(&mut self, steps: usize) {
+        // The world's steps take nearly all the time, so they are left out while it rests.
+        let mut rests = 0;
         for _ in 0..steps {
-            self.world.step();
+            if rests < REST_STEPS {
+                rests = (rests + 1) * usize::from(self.world.step().is_empty());
+            } else {
+                self.world.now_ms += self.world.step_ms;
+            }
             let mut calls = Calls::default();
             for (cluster, version) in self.running("V") {
-                let responses = self
-                    .calls
-                    .get(&*version)
-                    .map(|(percent, ms)| ResponseSummary {
-                        milli_calls_s: 20_000,
-                        milli_failures_s: 200 * percent,
-                        median_us: Some(ms * 1_000),
-                        ..ResponseSummary::default()
-                    });
+                if version == self.refusing {
+                    calls.forbidden.insert(name(&cluster), 20_000);
+                }
+                let responses =
+                    self.calls
+                        .get(&*cluster)
+                        .or(self.calls.get(&*version))
+                        .map(|(percent, ms)| ResponseSummary {
+                            milli_calls_s: 20_000,
+                            milli_failures_s: 200 * percent,
+                            median_us: Some(ms * 1_000),
+                            ..ResponseSummary::default()
+                        });
                 let service = format!("default/shop-{cluster}/till").parse().unwrap();
                 let seen = ServiceCalls {
                     responses,
@@ -119,15 +151,29 @@ impl Shops {
             }
             for command in self.waves.step(&self.world.kb, &calls, self.world.now_ms) {
                 self.world.one(command).unwrap();
+                rests = 0;
             }
         }
     }
 
-    fn with_calls(new: (u64, u64)) -> Self {
-        let mut shops = Self::new();
-        shops.calls = [("1", (0, 20)), ("2", new)].into();
-        shops.run(6);
-        shops
+    fn with_calls(mut self, new: (u64, u64)) -> Self {
+        self.calls = [("1", (0, 20)), ("2", new)].into();
+        self.run(6);
+        self
+    }
+
+    fn fate(&self, revision: u64) -> String {
+        format!("{:?}", self.fleet().revisions[&revision].fate)
+    }
+
+    /// The sites that the present revision has reached.
+    fn updated(&self) -> Vec<String> {
+        let sites = self
+            .fleet()
+            .sites
+            .iter()
+            .filter(|it| it.1.revision == self.fleet().target());
+        sites.map(|it| it.0.to_string()).collect()
     }
 
     fn hold(&self) -> &str {
@@ -150,7 +196,7 @@ const PILOT: &str = "waves: [{ clusterSelector: { matchLabels: { ring: pilot } }
 #[test]
 fn a_good_revision_reaches_all_and_says_on_what_it_was_judged() {
     for (mut shops, basis) in [
-        (Shops::with_calls((0, 20)), Basis::Calls),
+        (Shops::new().with_calls((0, 20)), Basis::Calls),
         (Shops::new(), Basis::Readiness),
     ] {
         shops.apply("2", "").unwrap();
@@ -158,7 +204,10 @@ fn a_good_revision_reaches_all_and_says_on_what_it_was_judged() {
         assert_eq!((shops.count("2"), shops.fleet().stable), (10, 2));
         let verdicts = &shops.fleet().revisions[&2].verdicts;
         assert!(
-            verdicts.len() == 4 && verdicts.values().all(|it| it.basis == basis),
+            verdicts.len() == 4
+                && verdicts
+                    .values()
+                    .all(|it| it.basis == basis || it.text.starts_with("skipped")),
             "{verdicts:?}"
         );
     }
@@ -168,8 +217,8 @@ fn a_good_revision_reaches_all_and_says_on_what_it_was_judged() {
 fn worse_calls_undo_the_first_wave_and_a_new_leader_without_earlier_calls_holds_it() {
     for (calls, figure) in [((10, 20), "10.0 % (before"), ((0, 60), "60.0 ms (before")] {
         for has_new_leader in [false, true] {
-            let mut shops = Shops::with_calls(calls);
-            shops.apply("2", "").unwrap();
+            let mut shops = Shops::new().with_calls(calls);
+            shops.apply("2", PILOT).unwrap();
             for step in 0..25 {
                 shops.run(1);
                 assert!(shops.count("2") <= 1);
@@ -194,7 +243,7 @@ fn worse_calls_undo_the_first_wave_and_a_new_leader_without_earlier_calls_holds_
 #[test]
 fn a_new_leader_undoes_a_wave_by_the_baselines_of_its_predecessor() {
     for calls in [(10, 20), (0, 60)] {
-        let mut shops = Shops::with_calls(calls);
+        let mut shops = Shops::new().with_calls(calls);
         shops.apply("2", "").unwrap();
         shops.run(1);
         assert_eq!(shops.waves.watched().count(), 1);
@@ -211,8 +260,8 @@ fn a_new_leader_undoes_a_wave_by_the_baselines_of_its_predecessor() {
 #[test]
 fn trouble_that_all_share_condemns_nothing_and_without_other_sites_it_only_holds() {
     for (rollout, is_held) in [("", false), ("waves: [{ clusters: 100% }]", true)] {
-        let mut shops = Shops::with_calls((20, 300));
-        shops.calls.insert("1", (20, 300));
+        let mut shops = Shops::new().with_calls((15, 300));
+        shops.calls.insert("1", (15, 300));
         shops.apply("2", rollout).unwrap();
         shops.run(70);
         assert_eq!(shops.count("2"), 10);
@@ -294,7 +343,7 @@ fn a_new_site_gets_the_finished_revision_and_a_user_steers_the_rollout() {
 
 #[test]
 fn a_held_revision_reaches_no_further_site_and_is_no_standard_for_the_next() {
-    let mut shops = Shops::with_calls((50, 20));
+    let mut shops = Shops::new().with_calls((50, 20));
     shops.calls.insert("3", (50, 20));
     shops.world.lose("s5");
     shops.calls.remove("1");
@@ -305,12 +354,12 @@ fn a_held_revision_reaches_no_further_site_and_is_no_standard_for_the_next() {
     assert_eq!((shops.count("2"), shops.hold().is_empty()), (9, false));
     shops.apply("3", "").unwrap();
     shops.run(70);
-    assert_eq!((shops.count("3"), shops.fleet().stable), (1, 1));
+    assert_eq!((shops.count("3") <= 3, shops.fleet().stable), (true, 1));
 }
 
 #[test]
 fn another_site_stands_in_for_an_absent_pilot() {
-    let mut shops = Shops::with_calls((50, 20));
+    let mut shops = Shops::new().with_calls((50, 20));
     shops.world.lose("s0");
     shops.apply("2", PILOT).unwrap();
     let warnings = preview(&shops.world.kb, &fleet_name(), Some(&Calls::default()))

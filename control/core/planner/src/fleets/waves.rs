@@ -3,9 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use control_model::{
-    goal::fleet::{Pause, member_name},
+    goal::{
+        Portion,
+        fleet::{Pause, WaveSites, member_name},
+    },
     name::{AppName, Name},
     text::listed,
+    usage::ResponseSummary,
 };
 use control_state::{
     base::KnowledgeBase,
@@ -16,8 +20,8 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     SiteState, SiteView,
-    judge::{Assessment, CallJudge},
-    members, sites,
+    judge::{Assessment, CallJudge, Subject, Trial, Verdict},
+    judged_sites, members,
 };
 use crate::measured::Calls;
 
@@ -25,6 +29,8 @@ use crate::measured::Calls;
 const STRAGGLER_MS: u64 = 600_000;
 /// A hold's figures are logged anew only once in this many samples.
 const HOLD_SAMPLES: u32 = 60;
+/// A wave whose verdict would rest on one site grows to at most this many.
+pub(super) const WIDENED_SITES: usize = 3;
 
 /// A new leader goes on from a copy, as if it had missed the samples since.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -64,12 +70,18 @@ impl Waves {
         let steps = kb.fleets().iter().filter_map(|(name, fleet)| {
             let (watch, sites) = (
                 self.0.entry(name.clone()).or_default(),
-                sites(kb, fleet, now_ms),
+                judged_sites(kb, fleet, now_ms),
             );
             watch.observe(fleet, &sites, calls);
             let is_updating = members::due(kb, fleet, now_ms).next().is_some();
             let rollout = fleet.rollout.as_ref().filter(|_| !is_updating)?;
-            let step = match watch.decide(fleet, rollout, &sites, now_ms) {
+            let (decision, is_thin) = watch.decide(fleet, rollout, &sites, now_ms);
+            let witness = is_thin.then(|| watch.further_site(kb, fleet, rollout, &sites));
+            if let Some(site) = witness.flatten() {
+                let step = FleetStep::Update(vec![(site.clone(), rollout.revision)]);
+                return Some(members::command(fleet, step));
+            }
+            let step = match decision {
                 Ok(None) if rollout.hold.is_some() => FleetStep::Hold(None),
                 Ok(step) => step?,
                 Err(reason) => {
@@ -84,16 +96,51 @@ impl Waves {
     }
 }
 
-/// The services with ports whose goals differ from those of the stable revision, or that may use another value.
-pub(super) fn changed_services(fleet: &FleetState) -> BTreeSet<&Name> {
-    let goal = |number| fleet.revisions.get(&number).map(|it| &*it.goal);
-    let (Some(old), Some(new)) = (goal(fleet.stable), goal(fleet.target())) else {
-        return BTreeSet::new();
+/// The services that differ from those of the stable revision, or that may use another value; each with true if it has ports.
+pub(super) fn changed_services(fleet: &FleetState) -> BTreeMap<&Name, bool> {
+    let (Some(old), Some(new)) = (fleet.revisions.get(&fleet.stable), fleet.target_revision())
+    else {
+        return BTreeMap::new();
     };
-    let [before, after] = [old, new].map(|it| it.fleet.as_ref().map(|it| &it.values));
-    let served = new.services.iter().filter(|it| !it.1.ports.is_empty());
-    let changed = served.filter(|it| before != after || old.services.get(it.0) != Some(it.1));
-    changed.map(|it| it.0).collect()
+    let [before, after] = [old, new].map(|it| it.goal.fleet.as_ref().map(|it| &it.values));
+    let changed = new
+        .goal
+        .services
+        .iter()
+        .filter(|it| before != after || new.changes(old, it.0));
+    changed
+        .map(|(name, it)| (name, !it.ports.is_empty()))
+        .collect()
+}
+
+/// The calls that a member's services take and make.
+fn calls_of(member: &AppName, calls: &Calls) -> BTreeMap<Subject, ResponseSummary> {
+    let first = member.service(&Name::least());
+    let taken = calls
+        .services
+        .range(&first..)
+        .take_while(|it| it.0.is_of(member));
+    let taken = taken.filter_map(|(service, it)| Some((service, None, it.responses?)));
+    let callers = calls
+        .links
+        .range(&first..)
+        .take_while(|it| it.0.is_of(member));
+    let made = callers.flat_map(|(from, links)| {
+        links.iter().map(move |(to, it)| match to.is_of(member) {
+            true => (from, Some(to.service.to_string()), *it),
+            false => (from, Some(to.to_string()), *it),
+        })
+    });
+    let all = taken.chain(made).map(|(service, callee, it)| {
+        (
+            Subject {
+                service: service.service.clone(),
+                callee,
+            },
+            it,
+        )
+    });
+    all.collect()
 }
 
 fn names(sites: &[&SiteView<'_>]) -> String {
@@ -114,7 +161,7 @@ impl Watch {
     fn observe(&mut self, fleet: &FleetState, sites: &[SiteView<'_>], calls: &Calls) {
         let wave = fleet.rollout.as_ref().map(|it| (it.revision, it.wave));
         if std::mem::replace(&mut self.wave, wave) != wave {
-            self.judge.begin_wave();
+            self.judge.begin_wave(wave.map_or(0, |it| it.1));
             (self.samples, self.ready_samples) = (0, 0);
         }
         self.samples = self.samples.saturating_add(1);
@@ -131,6 +178,7 @@ impl Watch {
             }
             if same.is_none() {
                 self.judge.restart_site(site.cluster);
+                self.ready_samples *= u32::from(site.revision != Some(fleet.target()));
             }
             let watched = WatchedSite {
                 revision: site.revision,
@@ -139,87 +187,184 @@ impl Watch {
                 is_abandoned: is_abandoned(site.revision),
             };
             self.sites.insert(site.cluster.clone(), watched);
-            let counts = watched.has_been_ready && !watched.is_abandoned;
-            let member = member_name(&fleet.goal.name, site.cluster);
-            let own = calls.services.range(member.service(&Name::least())..);
-            for (service, it) in own.take_while(|it| counts && it.0.is_of(&member)) {
-                if let Some(sample) = &it.responses {
-                    self.judge.record(site.cluster, &service.service, sample);
-                }
+            if watched.has_been_ready && !watched.is_abandoned && site.state != SiteState::Offline {
+                let own = calls_of(&member_name(&fleet.goal.name, site.cluster), calls);
+                let refused = calls.forbidden.get(site.cluster).copied().unwrap_or(0);
+                self.judge.record(site.cluster, &own, refused);
             }
         }
     }
 
-    /// The next step, or the reason for a hold.
+    /// A site that can be tried beside those of the wave. There is none if the user has named or counted the wave's sites.
+    fn further_site<'a>(
+        &self,
+        kb: &KnowledgeBase,
+        fleet: &FleetState,
+        rollout: &Rollout,
+        sites: &[SiteView<'a>],
+    ) -> Option<&'a Name> {
+        let waves = fleet.settings().waves();
+        let (wave, later) = waves.get(rollout.wave as usize..)?.split_first()?;
+        let is_own = |it: &&SiteView<'_>| it.revision == Some(rollout.revision);
+        let own = sites
+            .iter()
+            .filter(is_own)
+            .filter(|it| it.wave == Some(rollout.wave));
+        let old = sites
+            .iter()
+            .filter(|it| !is_own(it) && it.state == SiteState::Ready);
+        // One is left to compare with.
+        let may_grow = matches!(wave.sites, WaveSites::UpTo(Portion::Percent(_)))
+            && !rollout.is_paused
+            && own.count() < WIDENED_SITES
+            && old.clone().count() > 1;
+        let is_free = |it: &&Name| {
+            kb.clusters()
+                .get(*it)
+                .is_some_and(|it| !members::selects(later, it))
+        };
+        self.judge.best_witness(
+            old.map(|it| it.cluster)
+                .filter(is_free)
+                .filter(|_| may_grow),
+        )
+    }
+
+    /// The next step, and true if it rests on one site.
     fn decide(
         &mut self,
         fleet: &FleetState,
         rollout: &Rollout,
         sites: &[SiteView<'_>],
         now_ms: u64,
-    ) -> Result<Option<FleetStep>, String> {
+    ) -> (Decision, bool) {
         let number = rollout.wave + 1;
-        let sites = sites.iter().filter(|it| it.state != SiteState::Leaving);
-        let (updated, old): (Vec<_>, Vec<_>) =
-            sites.partition(|it| it.revision == Some(rollout.revision));
-        if let Some(reason) = failure(fleet, &updated, &old)? {
-            return Ok(Some(FleetStep::Condemn(format!(
-                "in wave {number}, {reason}"
-            ))));
+        let (leaving, staying): (Vec<_>, Vec<_>) =
+            sites.iter().partition(|it| it.state == SiteState::Leaving);
+        let (updated, old): (Vec<_>, Vec<_>) = staying
+            .into_iter()
+            .partition(|it| it.revision == Some(rollout.revision));
+        if let Some(reason) = failure(fleet, &updated, &old).transpose() {
+            let step = reason.map(|it| Some(FleetStep::Condemn(format!("in wave {number}, {it}"))));
+            return (step, false);
         }
-        let wave = Vec::from_iter(
-            updated
-                .iter()
-                .copied()
-                .filter(|it| it.wave == Some(rollout.wave)),
-        );
-        let serving = wave
+        let (wave, earlier): (Vec<_>, Vec<_>) = updated
             .iter()
-            .filter(|it| !matches!(it.state, SiteState::Failed(_)));
-        let serving = BTreeSet::from_iter(serving.map(|it| it.cluster));
+            .copied()
+            .partition(|it| it.wave == Some(rollout.wave));
         let readiness = await_readiness(fleet, &wave, &updated, now_ms);
         self.ready_samples += u32::from(readiness == Ok(true));
-        let assessment = match wave.is_empty() {
-            true => empty_wave(&updated, &old)?,
-            false => (self.judge).assess(&serving, &changed_services(fleet), self.ready_samples),
+        // The sites on the old revision are the first witness.
+        let others = Some(serving(&old)).filter(|it| !it.is_empty());
+        let services = fleet
+            .target_revision()
+            .into_iter()
+            .flat_map(|it| it.goal.services.keys());
+        let trial = Trial {
+            wave: serving(&wave),
+            others: others.unwrap_or_else(|| serving(&earlier)),
+            services: services.map(Name::as_str).collect(),
+            changed: changed_services(fleet),
+            samples: self.ready_samples,
         };
-        let (basis, text) = match assessment {
-            Assessment::Worse(figures) => {
+        let Assessment { verdict, is_thin } = match wave.is_empty() {
+            true => Assessment {
+                verdict: empty_wave(&updated, &old),
+                is_thin: false,
+            },
+            false => self.judge.assess(&trial),
+        };
+        let ready = Vec::from_iter(
+            wave.iter()
+                .copied()
+                .filter(|it| it.state == SiteState::Ready),
+        );
+        match (verdict, readiness) {
+            (Verdict::Worse(figures), _) => {
                 let reason = format!("the calls of wave {number} got worse: {figures}");
-                return Ok(Some(FleetStep::Condemn(reason)));
+                (Ok(Some(FleetStep::Condemn(reason))), is_thin)
             }
-            Assessment::Unsure(reason) => return Err(reason),
-            Assessment::Pass(basis, text) if readiness.clone()? => (basis, text),
-            _ => return readiness.map(|_| None),
-        };
-        let revision = fleet.revisions.get(&rollout.revision);
-        let Some(verdict) = revision.and_then(|it| it.verdicts.get(&rollout.wave)) else {
-            return Ok((!rollout.is_paused).then_some(FleetStep::Pass(basis, text)));
-        };
-        let waves = fleet.settings().waves();
-        let is_over = match waves.get(rollout.wave as usize).map(|it| it.pause) {
-            Some(Pause::Manual) => false,
-            Some(Pause::Seconds(it)) if !wave.is_empty() => {
-                now_ms >= verdict.at_ms.saturating_add(u64::from(it) * 1_000)
+            // A correction of the selector would put them all into one wave.
+            _ if !leaving.is_empty() => {
+                let (sites, name) = (names(&leaving), &fleet.goal.name);
+                let reason = format!(
+                    "these sites no longer match: {sites}; correct the selector or their labels, or run weft rollout prune {name}"
+                );
+                (Err(reason), false)
             }
-            _ => true,
-        };
-        Ok((is_over && !rollout.is_paused).then_some(FleetStep::NextWave))
+            (Verdict::Unsure(reason), _) => (Err(reason), is_thin),
+            (_, Err(reason)) => (Err(reason), wave.len() - ready.len() == 1),
+            (Verdict::Pass(basis, text), Ok(true)) => {
+                let sites = (!ready.is_empty()).then(|| format!("; in {}", names(&ready)));
+                let step = advance(
+                    fleet,
+                    rollout,
+                    (basis, text + &sites.unwrap_or_default()),
+                    !wave.is_empty(),
+                    now_ms,
+                );
+                let is_first = matches!(step, Some(FleetStep::Pass(..)))
+                    && earlier.is_empty()
+                    && !wave.is_empty();
+                (Ok(step), is_first && (is_thin || ready.len() < 2))
+            }
+            (Verdict::Watching, _) => (Ok(None), is_thin),
+            _ => (Ok(None), false),
+        }
     }
 }
 
+/// The next step, or the reason for a hold.
+type Decision = Result<Option<FleetStep>, String>;
+
+/// The sites whose calls are those of their revision.
+fn serving<'a>(sites: &[&SiteView<'a>]) -> BTreeSet<&'a Name> {
+    let serving = sites
+        .iter()
+        .filter(|it| !matches!(it.state, SiteState::Failed(_) | SiteState::Offline));
+    serving.map(|it| it.cluster).collect()
+}
+
+/// Logs the verdict on a wave that has passed, and then ends its pause.
+fn advance(
+    fleet: &FleetState,
+    rollout: &Rollout,
+    (basis, text): (Basis, String),
+    has_sites: bool,
+    now_ms: u64,
+) -> Option<FleetStep> {
+    let revision = fleet.target_revision().filter(|_| !rollout.is_paused)?;
+    let Some(verdict) = revision.verdicts.get(&rollout.wave) else {
+        return Some(FleetStep::Pass(basis, text));
+    };
+    let waves = fleet.settings().waves();
+    let is_over = match waves.get(rollout.wave as usize).map(|it| it.pause) {
+        Some(Pause::Manual) => false,
+        Some(Pause::Seconds(it)) if has_sites => {
+            now_ms >= verdict.at_ms.saturating_add(u64::from(it) * 1_000)
+        }
+        _ => true,
+    };
+    is_over.then_some(FleetStep::NextWave)
+}
+
 /// A wave without sites is skipped, unless that would finish a revision that no site has tried.
-fn empty_wave(updated: &[&SiteView<'_>], old: &[&SiteView<'_>]) -> Result<Assessment, String> {
+fn empty_wave(updated: &[&SiteView<'_>], old: &[&SiteView<'_>]) -> Verdict {
     let is_usable =
         |it: &&SiteView<'_>| !matches!(it.state, SiteState::Offline | SiteState::Blocked(_));
-    if updated.is_empty() && !old.is_empty() && !old.iter().any(is_usable) {
+    if updated.is_empty() && old.is_empty() {
+        return Verdict::Unsure("no cluster matches spec.fleet.clusterSelector".to_owned());
+    }
+    if updated.is_empty() && !old.iter().any(is_usable) {
         let blocked = old.iter().filter(|it| it.state != SiteState::Offline);
         let reason = example(&Vec::from_iter(blocked.copied()));
         let reason = format!("every site is offline or blocked; {reason}");
-        return Err(reason.trim_end_matches("; ").to_owned());
+        return Verdict::Unsure(reason.trim_end_matches("; ").to_owned());
     }
-    let text = "skipped: no site is left for it";
-    Ok(Assessment::Pass(Basis::Readiness, text.to_owned()))
+    Verdict::Pass(
+        Basis::Readiness,
+        "skipped: no site is left for it".to_owned(),
+    )
 }
 
 fn was_ready(fleet: &FleetState, site: &SiteView<'_>) -> bool {
@@ -239,9 +384,10 @@ fn failure(
         return Ok(None);
     }
     let text = format!(
-        "{} of {} updated sites failed; {}",
+        "{} of {} updated sites failed ({}); {}",
         failed.len(),
         updated.len(),
+        names(&failed),
         example(&failed)
     );
     let online = old.iter().filter(|it| it.state != SiteState::Offline);
@@ -267,13 +413,6 @@ fn await_readiness(
     let those = |has: fn(&SiteState) -> bool| {
         Vec::from_iter(wave.iter().copied().filter(|it| has(&it.state)))
     };
-    let silent = those(|it| *it == SiteState::Offline);
-    if !silent.is_empty() {
-        return Err(format!(
-            "these sites have fallen silent since their update: {}",
-            names(&silent)
-        ));
-    }
     let mut waiting = those(|it| matches!(it, SiteState::Waiting(_)));
     let has_ready = !those(|it| *it == SiteState::Ready).is_empty();
     waiting.retain(|it| !has_ready || was_ready(fleet, it));
@@ -292,7 +431,13 @@ fn await_readiness(
             .filter(|it| !has_ready || was_ready(fleet, it)),
     );
     let tolerated = fleet.settings().tolerated_failures(updated.len() as u32) as usize;
-    match waiting.len() > tolerated || !has_ready && !waiting.is_empty() {
+    let silent = those(|it| *it == SiteState::Offline);
+    let missing = waiting.len() + silent.len();
+    match missing > tolerated || !has_ready && missing > 0 {
+        true if !silent.is_empty() => Err(format!(
+            "these sites have fallen silent since their update: {}",
+            names(&silent)
+        )),
         true => Err(format!(
             "these sites are not ready: {}; {}",
             names(&waiting),

@@ -34,6 +34,9 @@ pub struct Calls {
     pub services: BTreeMap<ServiceName, ServiceCalls>,
     /// By caller and callee.
     pub links: BTreeMap<ServiceName, BTreeMap<ServiceName, ResponseSummary>>,
+    /// By cluster: thousandths of a packet per second that its own nodes refuse, because no goal allows the call.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub forbidden: BTreeMap<Name, u64>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -132,6 +135,16 @@ fn spread_calls(usage: &Usage) -> impl Iterator<Item = (&ServiceName, Rate)> {
         .map(|(service, _, rate)| (service, rate))
 }
 
+fn forbidden(usage: &Usage) -> u64 {
+    let drops = usage.drops.iter().filter(|it| {
+        matches!(
+            RefusalCause::of(&it.reason),
+            Some(RefusalCause::NotLinked | RefusalCause::UndeclaredPort)
+        )
+    });
+    drops.fold(0, |sum, it| sum.saturating_add(it.milli_packets_s))
+}
+
 /// A service's rows, added up by instance number and epoch.
 #[derive(Default)]
 struct Sums {
@@ -149,8 +162,15 @@ impl Calls {
         reports: &[(&Name, &Usage)],
     ) -> Self {
         let has_rows = |it: &Usage| it.responses.len() + it.backends.len() + it.refused.len() > 0;
+        let forbidden = reports
+            .iter()
+            .map(|(cluster, usage)| ((*cluster).clone(), forbidden(usage)));
+        let mut calls = Self {
+            forbidden: forbidden.filter(|it| it.1 > 0).collect(),
+            ..Self::default()
+        };
         if !reports.iter().any(|(_, usage)| has_rows(usage)) {
-            return Self::default();
+            return calls;
         }
         let callable = callable_from(readings);
         let mut links = BTreeMap::<_, Responses>::new();
@@ -195,7 +215,6 @@ impl Calls {
                 }
             }
         }
-        let mut calls = Self::default();
         for ((from, to), mut sum) in links {
             if services
                 .get(to)

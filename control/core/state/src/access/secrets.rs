@@ -11,6 +11,8 @@
 //!
 //! An import *stages* its secrets before it applies its goal. The application's versions keep the values that they had, by the
 //! revision in their templates, and the goal gets a new revision. A value that is set by hand holds for all versions.
+//!
+//! Fleets are the exception: each of their revisions keeps the value that it began with, by the number in its members' templates.
 
 use std::{
     borrow::Cow,
@@ -30,7 +32,7 @@ use crate::{
     applications::Applications,
     bindings::Bindings,
     log_time::log_times,
-    meta::Meta,
+    meta::{Meta, is_zero},
     outcome::{Applied, Outcome, Refusal},
     template::Template,
 };
@@ -55,6 +57,12 @@ pub struct Secret {
     /// By cluster: the values that the members of fleets get there.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub sites: BTreeMap<Name, Value>,
+    /// The number by which fleets name `value`.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub revision: u32,
+    /// By number: the earlier values that revisions of fleets have. Any other number stands for `value`.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub superseded: BTreeMap<u32, Value>,
 }
 
 /// The values of a secret that versions of the application which imports it still have.
@@ -77,11 +85,34 @@ impl Secret {
         (history.and_then(|it| it.earlier.get(&revision))).unwrap_or(&self.value)
     }
 
+    fn value_in_fleet(&self, revision: u32) -> &Value {
+        self.superseded.get(&revision).unwrap_or(&self.value)
+    }
+
+    /// Numbers a new value, and sets aside those that the revisions in `kept` have. A value that returns gets its number back.
+    fn supersede(&self, value: &Value, kept: &BTreeSet<u32>) -> (u32, BTreeMap<u32, Value>) {
+        if *value == self.value {
+            return (self.revision, self.superseded.clone());
+        }
+        let mut values = BTreeMap::from_iter(
+            kept.iter()
+                .map(|it| (*it, self.value_in_fleet(*it).clone())),
+        );
+        let known = values.iter().rfind(|it| it.1 == value).map(|it| *it.0);
+        let next = kept
+            .last()
+            .map(|it| self.revision.max(*it).saturating_add(1));
+        let revision = known.or(next).unwrap_or(self.revision);
+        values.remove(&revision);
+        (revision, values)
+    }
+
     fn bytes(&self) -> usize {
         let earlier = self.history.iter().flat_map(|it| it.earlier.values());
         earlier
             .chain([&self.value])
             .chain(self.sites.values())
+            .chain(self.superseded.values())
             .map(|it| it.reveal().len())
             .sum()
     }
@@ -147,6 +178,7 @@ impl Secrets {
             for value in earlier
                 .chain([&mut blank.value])
                 .chain(blank.sites.values_mut())
+                .chain(blank.superseded.values_mut())
             {
                 *value = Value::default();
             }
@@ -173,8 +205,10 @@ impl Secrets {
                 return own;
             }
             // A login to a registry has no revision, since only the last one may still be valid.
-            let value =
-                revision_in(template, name).map(|it| secret.value_at(&service.application, it));
+            let value = revision_in(template, name).map(|it| match site {
+                Some(_) => secret.value_in_fleet(it),
+                None => secret.value_at(&service.application, it),
+            });
             Some(value.unwrap_or(&secret.value).clone())
         };
         (template.runtime.secret_names())
@@ -184,15 +218,15 @@ impl Secrets {
 }
 
 impl Access {
-    pub(crate) fn stage_secret(
-        &mut self,
-        meta: &Meta,
+    /// The values that an application's versions keep if `value` is staged for its next goal.
+    pub(crate) fn staged_history(
+        &self,
         bindings: &Bindings,
         applications: &Applications,
         (namespace, name): (&Name, &Name),
         value: &Value,
         mut history: History,
-    ) -> Outcome {
+    ) -> Option<History> {
         if let Some(old) = self
             .secrets
             .get(namespace, name)
@@ -211,8 +245,7 @@ impl Access {
             let mut current = services.filter_map(|(_, it)| revision_in(&it.template, name));
             history.is_staged = current.any(|it| history.earlier.contains_key(&it));
         }
-        let history = Some(history).filter(|it| !it.earlier.is_empty());
-        self.set_secret(meta, namespace, name, value, history)
+        Some(history).filter(|it| !it.earlier.is_empty())
     }
 
     /// A goal as it would be stored. A service keeps the revisions that it has, unless another value is staged.
@@ -275,13 +308,14 @@ impl Access {
         }
     }
 
+    /// `kept` has the numbers of the values that revisions of fleets keep.
     pub(crate) fn set_secret(
         &mut self,
         meta: &Meta,
-        namespace: &Name,
-        name: &Name,
+        (namespace, name): (&Name, &Name),
         value: &Value,
         history: Option<History>,
+        kept: &BTreeSet<u32>,
     ) -> Outcome {
         let old = self.secrets.get(namespace, name);
         if old.is_some_and(|it| it.kind == SecretKind::Generated) {
@@ -290,7 +324,13 @@ impl Access {
             );
             return Err(invalid("secret", problem));
         }
+        let shared = old.filter(|it| it.kind.is_shared());
+        let (revision, superseded) = shared
+            .map(|it| it.supersede(value, kept))
+            .unwrap_or_default();
         let secret = Secret {
+            revision,
+            superseded,
             value: checked(value)?,
             changed_ms: 0,
             history,
@@ -298,6 +338,22 @@ impl Access {
             sites: old.map(|it| it.sites.clone()).unwrap_or_default(),
         };
         self.put_secret(meta, (namespace, name), secret, None)
+    }
+
+    /// Forgets the earlier values of a namespace's secrets, except those whose numbers `kept` returns.
+    pub(crate) fn prune_superseded(
+        &mut self,
+        namespace: &Name,
+        kept: impl Fn(&Name) -> BTreeSet<u32>,
+    ) {
+        let all = self.secrets.0.get_mut(namespace).into_iter().flatten();
+        for (name, secret) in all.filter(|it| !it.1.superseded.is_empty()) {
+            let (kept, before) = (kept(name), secret.superseded.len());
+            secret.superseded.retain(|it, _| kept.contains(it));
+            if secret.superseded.len() < before {
+                self.marks.touch_secret(namespace, name, None);
+            }
+        }
     }
 
     /// Stores and dates a secret, unless it is there already. `site` is set if only that one's value differs.

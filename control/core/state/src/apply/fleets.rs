@@ -1,6 +1,9 @@
 //! Commands about fleets: their goals, and the members that follow from those.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use control_model::{
     feature::Feature,
@@ -9,15 +12,18 @@ use control_model::{
     name::{AppName, Name, ServiceName},
 };
 
-use super::{namespaces, recovery::orphans, services};
+pub(super) use self::renewals::{push_image, replace_secret, set_secret};
+use super::{namespaces, recovery::orphans, restarts, services};
 use crate::{
     access::{invalid, short},
-    applications::ScaleCause,
+    applications::{AppState, ScaleCause},
     base::KnowledgeBase,
-    fleets::{FleetStep, Site},
+    fleets::{FleetState, FleetStep, Site},
     outcome::{Applied, Outcome, Refusal},
     query::fleets::{self, Readiness},
 };
+
+mod renewals;
 
 /// Refuses a goal that would turn a fleet into an application or back, and a fleet that no site could take.
 pub(super) fn check_kind(kb: &KnowledgeBase, spec: &Application) -> Result<(), Refusal> {
@@ -56,7 +62,11 @@ pub(super) fn apply_fleet(kb: &mut KnowledgeBase, spec: &Application) -> Outcome
     let (name, now_ms) = (&spec.name, kb.meta.log_time_ms());
     let members = (kb.clusters.keys()).filter_map(|it| fleets::member(kb, name, it));
     let highest = members.map(|it| fleets::revision_of(it)).max();
-    let mut applied = kb.fleets.put_goal(&kb.meta, spec, highest.unwrap_or(0));
+    let secrets = fleets::secret_revisions(kb, spec);
+    let mut applied = kb
+        .fleets
+        .put_goal(&kb.meta, spec, secrets, highest.unwrap_or(0));
+    renewals::prune_secrets(kb, &name.namespace);
     let has_failed = |cluster| {
         let state = fleets::member(kb, name, cluster).map(|it| fleets::readiness(kb, it, now_ms));
         matches!(state, Some(Readiness::Failed(_)))
@@ -79,6 +89,7 @@ pub(super) fn delete_fleet(kb: &mut KnowledgeBase, name: &AppName) -> Outcome {
         delete_member(kb, &member);
     }
     kb.fleets.remove_fleet(name);
+    renewals::prune_secrets(kb, &name.namespace);
     Ok(Applied::Changed)
 }
 
@@ -105,10 +116,27 @@ pub(super) fn step(
             }
             return Ok(Applied::Changed);
         }
-        FleetStep::Remove(clusters) => clusters.clone(),
+        FleetStep::Remove(clusters) => {
+            let deselected = clusters
+                .iter()
+                .filter(|it| fleets::is_deselected(kb, fleet, it));
+            let count = deselected.count();
+            if count > 0 && kb.meta.supports(Feature::Renewals) {
+                kb.fleets.count_departures(&kb.meta, name, Some(count));
+            }
+            clusters.clone()
+        }
+        FleetStep::ForgetDepartures => {
+            kb.fleets.count_departures(&kb.meta, name, None);
+            return Ok(Applied::Changed);
+        }
         FleetStep::Prune => {
             let unconfirmed = fleets::departures(kb, fleet).unconfirmed;
-            unconfirmed.into_iter().cloned().collect()
+            let unconfirmed = Vec::from_iter(unconfirmed.into_iter().cloned());
+            if fleet.departed.is_some() {
+                kb.fleets.count_departures(&kb.meta, name, None);
+            }
+            unconfirmed
         }
         FleetStep::Condemn(reason) => {
             let what = format!("undo revision {} of {name}: {reason}", fleet.target());
@@ -144,17 +172,48 @@ fn update_site(kb: &mut KnowledgeBase, name: &AppName, cluster: &Name, revision:
     let earlier = fleet.sites.get(cluster);
     let earlier = earlier.filter(|it| it.revision == revision && it.refusal.is_none());
     let rollout = fleet.rollout.as_ref().filter(|it| it.revision == revision);
+    let excused = match (earlier, member) {
+        (Some(earlier), _) => earlier.excused.clone(),
+        (None, Some(member)) if rollout.is_some() && kb.meta.supports(Feature::Renewals) => {
+            broken_and_unchanged(kb, fleet, member, revision)
+        }
+        _ => BTreeSet::new(),
+    };
+    let is_ready = |it| fleets::readiness_without(kb, it, &excused, now_ms) == Readiness::Ready;
     let mut site = Site {
         revision,
         wave: rollout.map(|it| it.wave),
         since_ms: now_ms,
-        was_ready: earlier.is_some_and(|it| it.was_ready)
-            || member.is_some_and(|it| fleets::readiness(kb, it, now_ms) == Readiness::Ready),
+        was_ready: earlier.is_some_and(|it| it.was_ready) || member.is_some_and(|it| is_ready(it)),
         refusal: None,
         is_outdated: false,
+        excused,
     };
     site.refusal = put_member(kb, name, cluster, revision).err();
     kb.fleets.put_site(name, cluster, Some(site));
+}
+
+/// The services of a member that are not ready, and that a revision leaves as they are.
+fn broken_and_unchanged(
+    kb: &KnowledgeBase,
+    fleet: &FleetState,
+    member: &AppState,
+    revision: u64,
+) -> BTreeSet<Name> {
+    let [old, new] = [fleets::revision_of(member), revision].map(|it| fleet.revisions.get(&it));
+    let (Some(old), Some(new)) = (old, new) else {
+        return BTreeSet::new();
+    };
+    let cluster = member.spec.member.as_ref().map(|it| &it.cluster);
+    let next = cluster.and_then(|it| expand(kb, &new.goal, it, revision).ok());
+    let broken = member.spec.services.iter().filter(|(name, goal)| {
+        let state = fleets::service_readiness(kb, member, name, kb.meta.log_time_ms());
+        // A value may change it too.
+        let next = next.as_ref().and_then(|it| it.services.get(*name));
+        let has_same_texts = next.is_some_and(|it| it.has_texts_of(goal));
+        state != Readiness::Ready && !new.changes(old, name) && has_same_texts
+    });
+    broken.map(|it| it.0.clone()).collect()
 }
 
 /// A cluster's member for a fleet's goal.
@@ -185,17 +244,41 @@ fn put_member(
     cluster: &Name,
     revision: u64,
 ) -> Result<(), String> {
-    let known = kb
-        .fleets
-        .get(name)
-        .and_then(|it| it.revisions.get(&revision));
-    let goal = &known.ok_or("its revision is gone")?.goal;
-    let spec = expand(kb, goal, cluster, revision)?;
+    let revisions = kb.fleets.get(name).map(|it| &it.revisions);
+    let new = revisions
+        .and_then(|it| it.get(&revision))
+        .ok_or("its revision is gone")?;
+    let mut spec = expand(kb, &new.goal, cluster, revision)?;
+    for used in spec
+        .services
+        .values_mut()
+        .flat_map(|it| &mut it.runtime.secrets)
+    {
+        used.revision = new.secrets.get(&used.name).copied().or(used.revision);
+    }
+    let member = fleets::member(kb, name, cluster);
+    let old = member.and_then(|it| revisions?.get(&fleets::revision_of(it)));
+    let restarted = spec.services.keys().filter(|service| {
+        let (was, is) = (
+            old.and_then(|it| it.restarts.get(*service)),
+            new.restarts.get(*service),
+        );
+        member.is_some_and(|it| {
+            // A site that has undone its restart tries it again.
+            let has_failed =
+                (it.failed.as_ref()).is_some_and(|it| it.reasons.contains_key(*service));
+            it.spec.services.contains_key(*service) && (was != is || has_failed && is.is_some())
+        })
+    });
+    let restarted = Vec::from_iter(restarted.map(|it| spec.name.service(it)));
     let applied = services::change_application(kb, &spec, ScaleCause::Goal);
     let applied = applied.map_err(|it| it.to_string())?;
     if orphans::stop_orphans(kb, &spec.name, applied) != Applied::Unchanged {
         kb.recovery
             .note_edit(&kb.meta, &kb.applications, &spec.name);
+    }
+    for service in restarted {
+        restarts::restart(kb, &service).map_err(|it| it.to_string())?;
     }
     for service in spec.services.keys() {
         share_image(kb, &spec.name.service(service));
@@ -279,7 +362,10 @@ pub(super) fn set_values(
     cluster: &Name,
     changes: &BTreeMap<String, Option<String>>,
 ) -> Outcome {
-    if !kb.clusters.contains_key(cluster) {
+    let is_expected = kb.meta.supports(Feature::Renewals)
+        && (kb.clusters.stated().contains_key(cluster)
+            || kb.access.security().invitations.contains_key(cluster));
+    if !kb.clusters.contains_key(cluster) && !is_expected {
         return Err(Refusal::UnknownCluster(cluster.clone()));
     }
     kb.fleets.set_values(cluster, changes)

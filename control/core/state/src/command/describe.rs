@@ -149,6 +149,9 @@ impl Command {
             | Self::StageSecret {
                 namespace, name, ..
             } => format!("set secret {namespace}/{name}"),
+            Self::ReplaceSecret {
+                namespace, name, ..
+            } => format!("set secret {namespace}/{name} --now"),
             Self::NoteFolder { application, .. } => format!("note the folder of {application}"),
             Self::DeleteSecret { namespace, name } => format!("delete secret {namespace}/{name}"),
             Self::AbandonVolumes { cluster } => {

@@ -3,12 +3,18 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use control_model::{
+    facts::stated::Fact,
     goal::{Application, fleet::member_name},
     name::{AppName, Name, Slot},
     report::Phase,
 };
 
-use crate::{applications::AppState, base::KnowledgeBase, clusters::Cluster, fleets::FleetState};
+use crate::{
+    applications::AppState,
+    base::KnowledgeBase,
+    clusters::{Cluster, Statement},
+    fleets::{FleetState, SecretRevisions},
+};
 
 /// Up to one in so many members is removed without confirmation, and so is a single one.
 const UNCONFIRMED_SHARE: usize = 10;
@@ -66,27 +72,70 @@ pub fn matching<'a>(
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Departures<'a> {
     pub due: Vec<&'a Name>,
-    /// Many that have stopped matching at once, which may be a mistake. They run on until a user confirms.
+    /// Many that have stopped matching, at once or one after the other, which may be a mistake. They run on until a user confirms.
     pub unconfirmed: Vec<&'a Name>,
+}
+
+/// True if a site has a member, and only its labels keep it out of the fleet.
+pub(crate) fn is_deselected(kb: &KnowledgeBase, fleet: &FleetState, site: &Name) -> bool {
+    let goal = &fleet.goal;
+    let cluster = kb.clusters.get(site);
+    cluster.is_some_and(|it| is_in_service(kb, goal, site, it) && !is_selected(goal, it))
+        && member(kb, &goal.name, site).is_some()
 }
 
 #[must_use]
 pub fn departures<'a>(kb: &KnowledgeBase, fleet: &'a FleetState) -> Departures<'a> {
-    let mut found = Departures::default();
-    for name in fleet.sites.keys() {
-        let cluster = kb.clusters.get(name);
-        match cluster.filter(|it| is_in_service(kb, &fleet.goal, name, it)) {
-            Some(it) if is_selected(&fleet.goal, it) => {}
-            Some(_) if member(kb, &fleet.goal.name, name).is_some() => {
-                found.unconfirmed.push(name);
-            }
-            _ => found.due.push(name),
-        }
+    let goal = &fleet.goal;
+    let gone = fleet.sites.keys().filter(|name| {
+        let cluster = kb.clusters.get(*name);
+        !cluster.is_some_and(|it| is_selected(goal, it) && is_in_service(kb, goal, name, it))
+    });
+    let (mut unconfirmed, mut due): (Vec<_>, Vec<_>) =
+        gone.partition(|it| is_deselected(kb, fleet, it));
+    let departed = fleet.departed.map_or(0, |it| it.count);
+    if departed + unconfirmed.len() <= ((departed + fleet.sites.len()) / UNCONFIRMED_SHARE).max(1) {
+        due.append(&mut unconfirmed);
     }
-    if found.unconfirmed.len() <= (fleet.sites.len() / UNCONFIRMED_SHARE).max(1) {
-        found.due.append(&mut found.unconfirmed);
-    }
-    found
+    Departures { due, unconfirmed }
+}
+
+/// The members that a statement would take out of their fleets.
+#[must_use]
+pub fn ended_by(kb: &KnowledgeBase, statement: &Statement) -> Vec<AppName> {
+    let Some(cluster) = kb.clusters.get(&statement.cluster) else {
+        return Vec::new();
+    };
+    let reported = cluster
+        .overridden
+        .as_ref()
+        .and_then(|it| it.labels.as_ref());
+    let reported = reported.filter(|_| statement.unset.contains(&Fact::Labels));
+    let labels = statement
+        .set
+        .labels
+        .as_ref()
+        .or(reported)
+        .unwrap_or(&cluster.facts.labels);
+    let ended = kb.fleets.iter().filter(|(name, fleet)| {
+        let namespaces = statement.set.namespaces.as_ref();
+        let stays = fleet.settings().selector.matches(labels)
+            && namespaces.is_none_or(|it| it.contains(&name.namespace));
+        is_selected(&fleet.goal, cluster) && !stays
+    });
+    let members = ended.filter_map(|it| member(kb, it.0, &statement.cluster));
+    members.map(|it| it.spec.name.clone()).collect()
+}
+
+/// The present values of the secrets that a goal has as variables or files.
+#[must_use]
+pub fn secret_revisions(kb: &KnowledgeBase, goal: &Application) -> SecretRevisions {
+    let used = goal.services.values().flat_map(|it| &it.runtime.secrets);
+    let numbers = used.filter_map(|it| {
+        let secret = kb.access.secrets().get(&goal.name.namespace, &it.name)?;
+        (secret.revision > 0).then(|| (it.name.clone(), secret.revision))
+    });
+    numbers.collect()
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -100,24 +149,54 @@ pub enum Readiness {
 
 #[must_use]
 pub fn readiness(kb: &KnowledgeBase, member: &AppState, now_ms: u64) -> Readiness {
+    readiness_without(kb, member, &BTreeSet::new(), now_ms)
+}
+
+/// The readiness of a member's services, except the `excused` ones.
+#[must_use]
+pub fn readiness_without(
+    kb: &KnowledgeBase,
+    member: &AppState,
+    excused: &BTreeSet<Name>,
+    now_ms: u64,
+) -> Readiness {
     let mut failures = member.failed.iter().flat_map(|it| &it.reasons);
     if let Some((service, reason)) = failures.next() {
         // The service's own revisions are numbered otherwise than the fleet's.
         let reason = reason.split_once(": ").map_or(&**reason, |it| it.1);
         return Readiness::Failed(format!("the update of {service} was undone: {reason}"));
     }
-    let mut first_wait = None;
-    for (name, goal) in &member.spec.services {
-        let service = member.spec.name.service(name);
-        for slot in (0..goal.replicas).map(|it| service.slot(it)) {
-            match kb.applications.completion(&slot) {
-                Some(it) if it.exit_code == Some(0) => {}
-                Some(it) => return Readiness::Failed(format!("{slot} {it}")),
-                None => first_wait = first_wait.or_else(|| wait(kb, &slot, now_ms)),
-            }
+    let services = member
+        .spec
+        .services
+        .keys()
+        .filter(|it| !excused.contains(*it));
+    worst(services.map(|it| service_readiness(kb, member, it, now_ms)))
+}
+
+pub(crate) fn service_readiness(
+    kb: &KnowledgeBase,
+    member: &AppState,
+    name: &Name,
+    now_ms: u64,
+) -> Readiness {
+    let service = member.spec.name.service(name);
+    let replicas = member.spec.services.get(name).map_or(0, |it| it.replicas);
+    worst((0..replicas).map(|it| service.slot(it)).map(|slot| {
+        match kb.applications.completion(&slot) {
+            Some(it) if it.exit_code == Some(0) => Readiness::Ready,
+            Some(it) => Readiness::Failed(format!("{slot} {it}")),
+            None => wait(kb, &slot, now_ms).map_or(Readiness::Ready, Readiness::Waiting),
         }
-    }
-    first_wait.map_or(Readiness::Ready, Readiness::Waiting)
+    }))
+}
+
+/// The first failure, or else the first wait.
+fn worst(states: impl Iterator<Item = Readiness>) -> Readiness {
+    states.fold(Readiness::Ready, |worst, next| match (&worst, &next) {
+        (Readiness::Ready, _) | (Readiness::Waiting(_), Readiness::Failed(_)) => next,
+        _ => worst,
+    })
 }
 
 fn wait(kb: &KnowledgeBase, slot: &Slot, now_ms: u64) -> Option<String> {

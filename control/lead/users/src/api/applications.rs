@@ -27,7 +27,7 @@ use control_state::{
     command::{Batch, Command},
     eligibility::Interrupt,
     outcome::{Applied, Outcome},
-    query::fleets::requested,
+    query::fleets::{requested, secret_revisions},
 };
 use tokio::time::{Instant, timeout};
 use weft_identity::Access;
@@ -360,7 +360,9 @@ pub(super) fn try_out(tried: &mut KnowledgeBase, commands: Vec<Command>, now: u6
 
 pub(super) fn result(before: &KnowledgeBase, goal: &Goal) -> ApplyResult {
     if let Some(fleet) = before.fleets().get(&goal.name) {
-        return match *fleet.goal == *goal && fleet.requested == fleet.target() {
+        let secrets = fleet.target_revision().map(|it| &it.secrets);
+        let has_secrets = secrets == Some(&secret_revisions(before, goal));
+        return match *fleet.goal == *goal && fleet.requested == fleet.target() && has_secrets {
             true => ApplyResult::Unchanged,
             false => ApplyResult::Configured,
         };

@@ -1,5 +1,7 @@
 //! The clusters: which there are, inviting one, emptying one, using it again, and taking it out of the mesh.
 
+use std::collections::BTreeMap;
+
 use axum::{
     Json,
     extract::{Path, Query, State, rejection::QueryRejection},
@@ -11,10 +13,11 @@ use control_api::{
     },
     volume::DrainQuery,
 };
-use control_model::{facts::stated::Fact, feature::Feature, name::Name};
+use control_model::{facts::stated::Fact, feature::Feature, name::Name, text::listed};
 use control_planner::plan::is_given_up;
 use control_state::{
     access::check_hash, base::KnowledgeBase, clusters::Statement, command::Command, outcome,
+    query::fleets,
 };
 use weft_lead_access::problem::Refusal;
 use weft_lead_leader::{Lead, leases::failover};
@@ -60,10 +63,39 @@ pub(super) async fn list_all(
     Ok(scope.narrow(all))
 }
 
+/// Makes a statement set the cluster's present labels, with these changes.
+fn relabel(
+    base: &KnowledgeBase,
+    statement: &mut Statement,
+    changes: BTreeMap<String, Option<String>>,
+) -> Result<(), Refusal> {
+    if changes.is_empty() {
+        return Ok(());
+    }
+    if statement.set.labels.is_some() || statement.unset.contains(&Fact::Labels) {
+        let problem = "single labels cannot change together with all labels: leave one of them out";
+        return Err(Refusal::field("labels", "", problem));
+    }
+    let (clusters, name) = (base.clusters(), &statement.cluster);
+    let stated = || clusters.stated().get(name)?.labels.clone();
+    let present = clusters
+        .get(name)
+        .map(|it| it.facts.labels.clone())
+        .or_else(stated);
+    let labels = statement.set.labels.insert(present.unwrap_or_default());
+    for (key, value) in changes {
+        match value {
+            Some(value) => labels.insert(key, value),
+            None => labels.remove(&key),
+        };
+    }
+    Ok(())
+}
+
 /// States facts of a cluster that exists or is invited. They override those that its agent reports.
 #[utoipa::path(post, path = "/v1/clusters/{name}/facts", params(("name" = String, Path)),
     request_body = StatementRequest,
-    responses((status = 200, body = StatementResult), (status = 404, body = Problem)))]
+    responses((status = 200, body = StatementResult), (status = 404, body = Problem), (status = 409, body = Problem)))]
 pub(super) async fn state_facts(
     State(lead): Shared,
     key: Key,
@@ -76,11 +108,21 @@ pub(super) async fn state_facts(
     }
     let cluster: Name = parse_name("cluster", &name)?;
     let request = key.request(format!("{payload:?}").as_bytes());
-    let statement = Statement {
+    let mut statement = Statement {
         cluster: cluster.clone(),
         set: payload.set.into(),
         unset: payload.unset,
     };
+    lead.catch_up().await?;
+    let ended = lead.replica.read(|base| {
+        relabel(base, &mut statement, payload.labels).map(|()| fleets::ended_by(base, &statement))
+    })?;
+    if !ended.is_empty() && !payload.yes {
+        let members = Vec::from_iter(ended.iter().map(ToString::to_string));
+        return Err(Refusal::stops_members(&listed(
+            members.iter().map(String::as_str),
+        )));
+    }
     let command = Command::StateFacts(Box::new(statement));
     let Json(Changed { changed, index }) = change(&lead, &request, command).await?;
     Ok(Json(lead.replica.read(|base| {

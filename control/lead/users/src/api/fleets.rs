@@ -9,6 +9,7 @@ use control_api::{
     http::{Changed, List, Problem, ReadQuery},
 };
 use control_model::{
+    feature::Feature,
     goal::Application,
     name::{AppName, Name},
 };
@@ -19,7 +20,8 @@ use weft_lead_clusters::fleet::fleet;
 use weft_lead_leader::Lead;
 
 use super::{
-    Answer, JsonBody, Read, Shared, change, count, json_body, list, parse_name, read, scope::Scope,
+    Answer, JsonBody, Read, Shared, change, check_level, count, json_body, list,
+    page::optional_name, parse_name, read, scope::Scope,
 };
 use crate::idempotency::Key;
 
@@ -59,7 +61,7 @@ pub(super) async fn show(
     Ok(Json(found.ok_or(outcome::Refusal::UnknownFleet(name))?))
 }
 
-/// Pauses, promotes or aborts a fleet's rollout, rolls the fleet back, or confirms the removal of members.
+/// Pauses, promotes or aborts a fleet's rollout, restarts the fleet or rolls it back, or confirms the removal of members.
 #[utoipa::path(post, path = "/v1/fleets/{namespace}/{name}/rollout", operation_id = "steer_fleet",
     params(("namespace" = String, Path), ("name" = String, Path)),
     request_body = FleetRequest,
@@ -72,17 +74,38 @@ pub(super) async fn steer(
     body: JsonBody<FleetRequest>,
 ) -> Answer<Changed> {
     let request = json_body(body)?;
-    let step = match (request.action, request.revision) {
-        (FleetAction::Rollback, revision) => FleetStep::RollBack(revision),
-        (_, Some(revision)) => {
-            let problem = "only a rollback takes a revision: leave it out";
-            return Err(Refusal::field("revision", &revision.to_string(), problem));
+    let step = match request.action {
+        FleetAction::Pause => FleetStep::Pause,
+        FleetAction::Promote => FleetStep::Promote,
+        FleetAction::Abort => FleetStep::Abort,
+        FleetAction::Prune => FleetStep::Prune,
+        FleetAction::Rollback => FleetStep::RollBack(request.revision),
+        FleetAction::Restart => {
+            check_level(&lead, "a restart of a fleet", Feature::Renewals.level())?;
+            FleetStep::Restart {
+                service: optional_name("service", request.service.as_deref())?,
+                skips_waves: request.now,
+            }
         }
-        (FleetAction::Pause, _) => FleetStep::Pause,
-        (FleetAction::Promote, _) => FleetStep::Promote,
-        (FleetAction::Abort, _) => FleetStep::Abort,
-        (FleetAction::Prune, _) => FleetStep::Prune,
     };
+    for (field, value, action) in [
+        (
+            "revision",
+            request.revision.map(|it| it.to_string()),
+            FleetAction::Rollback,
+        ),
+        ("service", request.service.clone(), FleetAction::Restart),
+        (
+            "now",
+            request.now.then(|| "true".to_owned()),
+            FleetAction::Restart,
+        ),
+    ] {
+        if let Some(value) = value.filter(|_| request.action != action) {
+            let problem = format!("only a {action:?} takes it: leave it out").to_lowercase();
+            return Err(Refusal::field(field, &value, problem));
+        }
+    }
     let fleet = parse_name("fleet", &format!("{namespace}/{name}"))?;
     if let FleetStep::RollBack(revision) = step
         && !scope.is_admin()

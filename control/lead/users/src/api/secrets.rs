@@ -62,7 +62,7 @@ pub(super) async fn list_all(
     Ok(scope.confine(list(&lead, query, show).await?, |it| &it.namespace))
 }
 
-/// Sets a secret to the request body. Instances that start afterwards get the new value.
+/// Sets a secret to the request body. Instances that start afterwards get the new value, and a fleet that uses it starts a revision.
 #[utoipa::path(post, path = "/v1/secrets/{namespace}/{name}", params(("namespace" = String, Path), ("name" = String, Path), SecretQuery),
     request_body(content = Vec<u8>, content_type = "application/octet-stream"),
     operation_id = "set_secret",
@@ -84,6 +84,26 @@ pub(super) async fn set(
     check_off_hosts(&lead, &scope, &namespace, &name).await?;
     let request = key.request(&value);
     let value = Value::new(&value);
+    if query.now {
+        if application.is_some() {
+            return Err(Refusal::field(
+                "now",
+                "true",
+                "it conflicts with application: leave one of them out",
+            ));
+        }
+        check_level(&lead, "now", Feature::Renewals.level())?;
+        return change(
+            &lead,
+            &request,
+            Command::ReplaceSecret {
+                namespace,
+                name,
+                value,
+            },
+        )
+        .await;
+    }
     let history = application.map(|application| History {
         application,
         earlier: BTreeMap::new(),

@@ -220,7 +220,7 @@ impl Command {
                 let unset = Vec::from_iter(self.option("--unset"));
                 post(
                     format!("clusters/{object}/facts"),
-                    json!({ "set": set, "unset": unset }),
+                    json!({ "set": set, "unset": unset, "yes": true }),
                 )
             }
             "cluster undrain" => delete(format!("clusters/{object}/drain")),

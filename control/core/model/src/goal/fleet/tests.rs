@@ -63,14 +63,16 @@ fn a_member_is_confined_to_its_site_and_calls_its_own_services() {
 }
 
 #[test]
-fn converted_texts_stay_as_they_are() {
+fn of_converted_texts_only_variables_get_values() {
     let text = "${values.a} $${cluster.name}";
     let plain = goal(&format!(
-        r#"services: [{{ name: a, command: [a, "{text}"] }}]"#
+        r#"services: [{{ name: a, command: [a, "{text}"], env: {{ A: "{text}" }} }}]"#
     ));
     let fleet = plain.unwrap().into_fleet(ClusterSelector::default());
-    let member = fleet.member(&name("bern"), 1, &Values::new()).unwrap();
+    let values = [("a".to_owned(), "77".to_owned())].into();
+    let member = fleet.member(&name("bern"), 1, &values).unwrap();
     assert_eq!(member.services[&name("a")].command[1], text);
+    assert_eq!(member.services[&name("a")].env["A"], "77 ${cluster.name}");
 }
 
 #[test]

@@ -96,6 +96,8 @@ impl Access {
                 history: None,
                 kind: SecretKind::PerSite,
                 sites: Default::default(),
+                revision: 0,
+                superseded: Default::default(),
             });
         match change {
             SiteChange::Generate(_) if secret.kind == SecretKind::Generated => {
