@@ -111,6 +111,28 @@ groups:
         annotations:
           summary: "Traffic between {{ $labels.cluster }} and {{ $labels.peer_cluster }} is relayed"
           description: It takes a detour and depends on the relay. Run weft get nodes for the cause.
+  - name: weft-fleets
+    rules:
+      - alert: WeftRolloutHeld
+        expr: max by (fleet) (weft_lead_fleet_rollout{state="held"}) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "The rollout of fleet {{ $labels.fleet }} is held"
+          description: Its updated sites may be failing. Run weft rollout status, then promote or abort it.
+      - alert: WeftRolloutUndone
+        expr: max by (fleet) (weft_lead_fleet_rollout{state="undone"}) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "The last revision of fleet {{ $labels.fleet }} was undone"
+          description: Run weft rollout status for the reason. Apply a mended goal, or the earlier one.
+      - alert: WeftFleetLagging
+        expr: max by (fleet) (weft_lead_fleet_outdated_sites) > 0
+        for: 1d
+        labels: { severity: warning }
+        annotations:
+          summary: "Fleet {{ $labels.fleet }} has had outdated sites for a day"
+          description: Its rollout waits for a promote, or sites are blocked. Run weft rollout status.
   - name: weft-nodes
     rules:
       - alert: WeftTableNotApplied

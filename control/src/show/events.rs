@@ -14,6 +14,7 @@ impl Rows for MeshEvent {
         let kind = match self.object.kind {
             ObjectKind::Cluster => "cluster ",
             ObjectKind::Node => "node ",
+            ObjectKind::Fleet => "fleet ",
             _ => "",
         };
         let repeats = match (self.count, self.last_ms.saturating_sub(self.first_ms)) {

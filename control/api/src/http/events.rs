@@ -45,6 +45,7 @@ pub enum ObjectKind {
     Node,
     Service,
     Volume,
+    Fleet,
     /// A kind that a later version added.
     #[serde(other)]
     Other,

@@ -33,6 +33,7 @@ pub enum Kind {
     Node,
     /// A service, or one of its slots.
     Service,
+    Fleet,
     /// A kind that a later version added.
     #[serde(other)]
     Other,

@@ -3,6 +3,7 @@
 //! Everything but the counters and histograms is read at scrape time.
 
 mod families;
+mod fleets;
 mod paths;
 mod usage;
 
@@ -24,7 +25,7 @@ use netmanager_api::metrics::Text;
 use tokio::time::timeout;
 use weft_identity::Credentials;
 
-use self::{paths::PathGauges, usage::UsageMetrics};
+use self::{fleets::FleetGauges, paths::PathGauges, usage::UsageMetrics};
 pub use crate::counters::Area;
 use crate::{
     counters::{Counters, Fate},
@@ -56,6 +57,7 @@ struct Gauges {
 struct Census {
     clusters: BTreeMap<&'static str, u64>,
     instances: BTreeMap<&'static str, u64>,
+    fleets: FleetGauges,
     paths: PathGauges,
 }
 
@@ -75,6 +77,7 @@ impl Census {
         let mut census = Self {
             clusters: states.map(|state| (state, 0)).into(),
             instances: phases.map(|phase| (phase, 0)).into(),
+            fleets: FleetGauges::of(base),
             paths: PathGauges::of(base),
         };
         for cluster in base.clusters().values() {
@@ -232,6 +235,7 @@ fn render(lead: &str, known: &Gauges, counters: &Counters) -> String {
         &families::SERVICES,
         conditions.map(|(labels, count)| (labels.map(str::to_owned), *count)),
     );
+    known.census.fleets.render(&mut text);
     known.census.paths.render(&mut text);
     known.usage.render(&mut text);
     text.maybe(

@@ -8,6 +8,7 @@ use control_state::{
     base::KnowledgeBase,
     bindings::migration::{Reason, State},
     clusters::ClusterState,
+    fleets::Fate,
     query::slots,
     volumes::Stage,
 };
@@ -59,6 +60,7 @@ impl Baseline {
         };
         observer.clusters();
         observer.services();
+        observer.fleets();
         observer.moves();
         observer.instances(calls, readings);
         observer.backups();
@@ -126,6 +128,48 @@ impl Observer<'_> {
                     "it takes instances again",
                 ),
             ),
+        }
+    }
+
+    fn fleets(&mut self) {
+        for (name, fleet) in self.kb.fleets().iter() {
+            let event = |at_ms, reason, message: &str| {
+                Event::new(Kind::Fleet, name, at_ms, reason, message)
+            };
+            for (number, revision) in &fleet.revisions {
+                let key = (name.to_string(), format!("revision {number}"));
+                if self.is_new(revision.since_ms) {
+                    let cause = revision.cause.as_ref().map(|it| format!(", for {it}"));
+                    let message = format!("revision {number}{}", cause.unwrap_or_default());
+                    self.events
+                        .push(event(revision.since_ms, "rollout_begun", &message));
+                }
+                let was_open =
+                    self.last.conditions.contains(&key) || self.is_new(revision.since_ms);
+                match &revision.fate {
+                    Fate::RollingOut => _ = self.next.conditions.insert(key),
+                    Fate::Finished if self.last.conditions.contains(&key) => {
+                        self.events
+                            .push(event(self.now_ms, "rollout_finished", &key.1));
+                    }
+                    Fate::Undone(reason) if was_open => {
+                        let message = format!("revision {number}: {reason}");
+                        self.events
+                            .push(event(self.now_ms, "rollout_undone", &message).warning());
+                    }
+                    _ => {}
+                }
+            }
+            if let Some(rollout) = &fleet.rollout
+                && let Some(reason) = &rollout.hold
+            {
+                let message = format!(
+                    "revision {}, wave {}: {reason}",
+                    rollout.revision,
+                    rollout.wave + 1
+                );
+                self.holds(event(self.now_ms, "rollout_held", &message).warning());
+            }
         }
     }
 

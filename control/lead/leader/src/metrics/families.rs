@@ -39,6 +39,10 @@ families! {
         "Service instances in the mesh, by state; `pending` instances are not yet scheduled to a cluster.";
     SERVICES: "weft_lead_services" "gauge" ["condition", "severity"]
         "Services in the mesh, by the code and the severity of their condition; absent if there are none. Only the leader knows of failed calls.";
+    ROLLOUT: "weft_lead_fleet_rollout" "gauge" ["fleet", "state"]
+        "The state of a fleet's last revision (always 1): `rolling_out`, `paused`, `held`, `finished` or `undone`; absent without fleets.";
+    OUTDATED: "weft_lead_fleet_outdated_sites" "gauge" ["fleet"]
+        "Sites of a fleet that are online, and have yet to get the revision that all are to end on; absent without fleets.";
     PATHS: "weft_lead_paths" "gauge" ["state"]
         "Pairs of ready nodes, by the state of the network path between them: direct, relayed or unreachable.";
     CLUSTER_PATHS: "weft_lead_cluster_paths" "gauge" ["cluster", "peer_cluster", "state"]

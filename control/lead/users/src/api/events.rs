@@ -72,7 +72,7 @@ fn is_visible(scope: &Scope, event: &Event) -> bool {
 
 fn is_within(event: &Event, workload: &str) -> bool {
     let rest = event.object.strip_prefix(workload);
-    event.kind == Kind::Service
+    matches!(event.kind, Kind::Service | Kind::Fleet)
         && rest.is_some_and(|it| it.is_empty() || it.starts_with(['/', '#']))
 }
 
@@ -81,6 +81,7 @@ fn show(version: u64, event: &Event) -> MeshEvent {
         Kind::Cluster => ObjectKind::Cluster,
         Kind::Node => ObjectKind::Node,
         Kind::Service => ObjectKind::Service,
+        Kind::Fleet => ObjectKind::Fleet,
         Kind::Other => ObjectKind::Other,
     };
     MeshEvent {
