@@ -267,7 +267,10 @@ impl<'a> Project<'a> {
                     values.extend(pairs.map(|(name, value)| (name.to_owned(), value.to_owned())));
                 }
                 Ok(input) => self.variables.parse(&input, &mut values),
-                Err(error) if is_optional && error.kind() == ErrorKind::NotFound => {}
+                Err(error) if error.kind() != ErrorKind::NotFound => {
+                    file.refuse(format!("failed to read {path}: {error}"))
+                }
+                Err(_) if is_optional => {}
                 Err(error) => file.refuse(format!(
                     "failed to read {path}: {error}; provide it, or write required: false"
                 )),
