@@ -11,13 +11,15 @@ use control_model::name::AppName;
 
 use super::rollout::{Wait, WaitFailed};
 use crate::{
-    client::{ApiRequest, IdempotencyArgs, Leads},
+    client::{ApiRequest, IdempotencyArgs, Leads, Refused},
     show,
     terminal::Progress,
     user::Common,
 };
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// A wait outlasts a restart of the leads.
+const LEADS_AWAY: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Rollout {
@@ -166,8 +168,22 @@ pub(super) fn wait(leads: &Leads, name: &str, wait: &Wait, undoing: Undoing) -> 
     }
     let (started, line, mut shown) = (Instant::now(), Progress::new(), String::new());
     let (mut verdicts, mut awaited) = (None, None);
+    let (mut heard, is_late) = (started, || {
+        wait.timeout.is_some_and(|it| started.elapsed() >= it)
+    });
     loop {
-        let fleet = ask(leads, name)?;
+        let fleet = match ask(leads, name) {
+            Err(error) if !error.is::<Refused>() && heard.elapsed() < LEADS_AWAY && !is_late() => {
+                std::thread::sleep(POLL_INTERVAL);
+                continue;
+            }
+            Err(error) if !error.is::<Refused>() => {
+                let text = format!("{name} goes on, but cannot be followed: {error:#}");
+                return Err(WaitFailed(text).into());
+            }
+            fleet => fleet?,
+        };
+        heard = Instant::now();
         let passed = fleet.revisions.last().map_or(&[][..], |it| &it.verdicts);
         for it in passed.iter().skip(verdicts.unwrap_or(passed.len())) {
             line.report(&format!("{name}: wave {} {}", it.wave, it.text));
@@ -199,7 +215,7 @@ pub(super) fn wait(leads: &Leads, name: &str, wait: &Wait, undoing: Undoing) -> 
                 return Ok(());
             }
             (_, FleetPhase::Paused | FleetPhase::Stalled) => format!("{text}\n{}", fleet.message),
-            _ if wait.timeout.is_some_and(|it| started.elapsed() >= it) => {
+            _ if is_late() => {
                 format!("not done in time: {text}\n{}", fleet.message)
             }
             _ => {

@@ -14,7 +14,10 @@ use crate::output::Format;
 /// Formats the output of `weft plan`.
 pub(crate) fn planned(plan: &Plan, format: Format) -> String {
     let is_quiet = |it: &PlannedApplication| {
-        it.result == ApplyResult::Unchanged && it.diff.is_empty() && it.instances.is_empty()
+        it.result == ApplyResult::Unchanged
+            && it.diff.is_empty()
+            && it.instances.is_empty()
+            && it.fleet.as_ref().is_none_or(|it| it.leaving.is_empty())
     };
     if plan.pending == 0 && plan.failed_updates == 0 && plan.applications.iter().all(is_quiet) {
         return match (plan.is_complete, plan.warnings.is_empty()) {

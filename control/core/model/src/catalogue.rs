@@ -133,7 +133,7 @@ catalogue! {
         "run `weft cluster drain` and stop its agent first, or add `--abandon` if the cluster will never return";
     StopsMembers = "stops-members", "fleets.md", ["would take ... out of its fleet"],
         "the cluster's new labels or namespaces no longer fit a fleet that it runs. `--labels` replaces all labels",
-        "change single labels with `--label KEY=VALUE` and `--label KEY-`, or pass `--yes` to stop the member";
+        "pass `--yes` if you mean it. To keep the other labels, use `--label` instead of `--labels`";
     JoinRefused = "join-refused", "install.md", ["cannot be joined", "cannot join", "certificate for ... is revoked"],
         "the join string is used up or has expired, the name is taken, or the identity was revoked",
         "join with a new string from `weft cluster join-string` or `weft node join-string`, or under another name";

@@ -62,12 +62,10 @@ impl Refusal {
 
     /// A change of a cluster's facts would stop these members of fleets.
     pub fn stops_members(members: &str) -> Self {
-        let error = format!("this would take {members} out of its fleet, and stop it");
-        Self::new(StatusCode::CONFLICT, error)
-            .hint(
-                "--label KEY=VALUE changes one label and keeps the others; --yes confirms the stop",
-            )
-            .code(MessageCode::StopsMembers)
+        let error = format!(
+            "this would take {members} out of its fleet: it stops, at once or at the next prune"
+        );
+        Self::new(StatusCode::CONFLICT, error).code(MessageCode::StopsMembers)
     }
 
     pub fn missing(kind: &str, name: &str, hint: &str) -> Self {

@@ -35,7 +35,7 @@ pub fn fleet(base: &KnowledgeBase, state: &FleetState, now_ms: u64) -> Fleet {
             state: word.to_owned(),
             reason,
             revision: it.revision,
-            wave: it.wave.map(|it| it + 1),
+            wave: it.wave.filter(|_| is_current).map(|it| it + 1),
         }
     });
     let sites = Vec::from_iter(sites);
@@ -43,21 +43,24 @@ pub fn fleet(base: &KnowledgeBase, state: &FleetState, now_ms: u64) -> Fleet {
         Some(rollout) => of_rollout(state, rollout, now_ms),
         None => at_rest(state, (counts, &sites), now_ms),
     };
-    let requested = state.revisions.get(&state.requested).map(|it| &it.fate);
+    // A later revision without a goal of its own may have been undone too.
+    let undone = state
+        .revisions
+        .range(state.requested..)
+        .next_back()
+        .filter(|it| matches!(it.1.fate, Fate::Undone(_)));
+    let number = undone.map_or(state.requested, |it| *it.0);
+    let fate = state.revisions.get(&number).map(|it| &it.fate);
     Fleet {
         name: state.goal.name.to_string(),
         revision: state.target(),
         stable: state.stable,
         phase,
         message,
-        undone: match requested {
-            Some(Fate::Undone(it)) => {
-                Some(format!("revision {} was undone: {it}", state.requested))
-            }
-            _ if state.requested != state.target() => {
-                Some(format!("revision {} was rolled back", state.requested))
-            }
-            _ => None,
+        undone: match fate {
+            _ if state.requested == state.target() => None,
+            Some(Fate::Undone(it)) => Some(format!("revision {number} was undone: {it}")),
+            _ => Some(format!("revision {number} was rolled back")),
         },
         wave: state.rollout.as_ref().map(|it| it.wave + 1),
         waves: state.settings().waves().len() as u32,
@@ -94,7 +97,7 @@ fn of_rollout(state: &FleetState, rollout: &Rollout, now_ms: u64) -> (FleetPhase
         _ => (
             FleetPhase::Progressing,
             format!(
-                "{wave} is being judged, for up to ten minutes if its calls are few or look worse"
+                "{wave} is being judged, for up to ten minutes if its calls are few, look worse, have paused or fail in all sites"
             ),
         ),
     }

@@ -238,6 +238,9 @@ impl Set {
             yes: self.yes,
         };
         let result = state(&self.common, &self.name, request)?;
+        if !result.changed {
+            eprintln!("nothing has changed");
+        }
         (self.common).write(&result, |it| describe(&self.name, &it.stated))
     }
 }

@@ -148,7 +148,7 @@ impl Observer<'_> {
                     self.last.conditions.contains(&key) || self.is_new(revision.since_ms);
                 match &revision.fate {
                     Fate::RollingOut => _ = self.next.conditions.insert(key),
-                    Fate::Finished if self.last.conditions.contains(&key) => {
+                    Fate::Finished if was_open => {
                         self.events
                             .push(event(self.now_ms, "rollout_finished", &key.1));
                     }

@@ -345,7 +345,7 @@ impl CallJudge {
                         "its calls look worse, but are too few, or from too few sites, to prove it"
                     }
                     _ => {
-                        "its calls are worse, but only earlier calls and other sites together could show that the revision is the cause"
+                        "its calls are worse, but the revision may not be the cause: earlier calls or other sites are missing for a comparison"
                     }
                 };
                 (

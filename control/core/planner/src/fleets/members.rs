@@ -141,12 +141,14 @@ fn entrants<'a>(kb: &'a KnowledgeBase, fleet: &'a FleetState, now_ms: u64) -> BT
         .max(1)
         .saturating_sub(updated + entrants.len());
     if (1..others.len()).contains(&open) {
-        // Only a site that is ready now can show whether the revision breaks it.
+        // A site that runs an untried revision comes first, so that the others are spared. Then only one that is ready can show
+        // whether the revision breaks it.
         others.sort_by_cached_key(|cluster| {
             let member = fleets::member(kb, &fleet.goal.name, cluster);
             let state = member.map(|it| fleets::readiness(kb, it, now_ms));
             let order = stable_hash(&format!("{}/{cluster}", fleet.goal.name));
-            (state != Some(Readiness::Ready), order)
+            let is_exposed = member.is_some_and(|it| fleet.is_untried(fleets::revision_of(it)));
+            (!is_exposed, state != Some(Readiness::Ready), order)
         });
     }
     entrants.extend(others.into_iter().take(open));

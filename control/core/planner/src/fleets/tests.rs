@@ -266,7 +266,7 @@ fn trouble_that_all_share_condemns_nothing_and_without_other_sites_it_only_holds
         shops.run(70);
         assert_eq!(shops.count("2"), 10);
         assert_eq!(shops.fleet().rollout.is_some(), is_held);
-        assert!(!is_held || shops.hold().contains("other sites together"));
+        assert!(!is_held || shops.hold().contains("missing for a comparison"));
     }
 }
 

@@ -213,21 +213,24 @@ impl Watch {
         let old = sites
             .iter()
             .filter(|it| !is_own(it) && it.state == SiteState::Ready);
-        // One is left to compare with.
+        let (exposed, spared): (Vec<_>, Vec<_>) =
+            old.partition(|it| it.revision.is_some_and(|it| fleet.is_untried(it)));
         let may_grow = matches!(wave.sites, WaveSites::UpTo(Portion::Percent(_)))
             && !rollout.is_paused
-            && own.count() < WIDENED_SITES
-            && old.clone().count() > 1;
+            && own.count() < WIDENED_SITES;
+        // One is left to compare with.
+        let candidates = if exposed.is_empty() && spared.len() > 1 {
+            spared
+        } else {
+            exposed
+        };
         let is_free = |it: &&Name| {
             kb.clusters()
                 .get(*it)
                 .is_some_and(|it| !members::selects(later, it))
         };
-        self.judge.best_witness(
-            old.map(|it| it.cluster)
-                .filter(is_free)
-                .filter(|_| may_grow),
-        )
+        let candidates = candidates.into_iter().map(|it| it.cluster).filter(is_free);
+        self.judge.best_witness(candidates.filter(|_| may_grow))
     }
 
     /// The next step, and true if it rests on one site.

@@ -172,19 +172,27 @@ fn update_site(kb: &mut KnowledgeBase, name: &AppName, cluster: &Name, revision:
     let earlier = fleet.sites.get(cluster);
     let earlier = earlier.filter(|it| it.revision == revision && it.refusal.is_none());
     let rollout = fleet.rollout.as_ref().filter(|it| it.revision == revision);
-    let excused = match (earlier, member) {
+    // The state of a site that runs an untried revision is that revision's doing, so its earlier state counts.
+    let untried = fleet
+        .sites
+        .get(cluster)
+        .filter(|it| fleet.is_untried(it.revision));
+    let untried = untried.filter(|_| rollout.is_some() && kb.meta.supports(Feature::Renewals));
+    let mut excused = match (earlier, member) {
         (Some(earlier), _) => earlier.excused.clone(),
         (None, Some(member)) if rollout.is_some() && kb.meta.supports(Feature::Renewals) => {
             broken_and_unchanged(kb, fleet, member, revision)
         }
         _ => BTreeSet::new(),
     };
+    excused.retain(|name| untried.is_none_or(|it| it.excused.contains(name)));
     let is_ready = |it| fleets::readiness_without(kb, it, &excused, now_ms) == Readiness::Ready;
     let mut site = Site {
         revision,
         wave: rollout.map(|it| it.wave),
         since_ms: now_ms,
-        was_ready: earlier.is_some_and(|it| it.was_ready) || member.is_some_and(|it| is_ready(it)),
+        was_ready: earlier.or(untried).is_some_and(|it| it.was_ready)
+            || member.is_some_and(|it| is_ready(it)),
         refusal: None,
         is_outdated: false,
         excused,

@@ -98,6 +98,13 @@ impl FleetState {
         self.revisions.get(&self.target())
     }
 
+    /// True if a revision was replaced or undone before it finished.
+    #[must_use]
+    pub fn is_untried(&self, revision: u64) -> bool {
+        let fate = self.revisions.get(&revision).map(|it| &it.fate);
+        matches!(fate, Some(Fate::Replaced | Fate::Undone(_)))
+    }
+
     /// Rolls `new` out, under a number above `highest`.
     fn begin(&mut self, new: Revision, highest: u64) {
         self.end_rollout(Fate::Replaced);
@@ -233,8 +240,10 @@ impl Fleets {
         };
         let is_same = |it: &Revision| it.secrets == new.secrets && it.goal.is_revision_of(&goal);
         let (stable, target) = (fleet.revisions.get(&fleet.stable), fleet.target_revision());
+        // The same goal also settles a revision that was undone without one of its own.
+        let is_settled = fleet.requested == fleet.target() || !meta.supports(Feature::Renewals);
         match (target.is_some_and(is_same), stable.is_some_and(is_same)) {
-            (true, _) if fleet.goal == goal => return Applied::Unchanged,
+            (true, _) if fleet.goal == goal && is_settled => return Applied::Unchanged,
             (true, _) => {}
             (false, true) => fleet.end_rollout(Fate::Undone(
                 "the earlier goal was applied again".to_owned(),

@@ -124,6 +124,27 @@ fn one_sites_trouble_brings_another_site_in_and_condemns_nothing() {
 }
 
 #[test]
+fn a_revision_that_replaces_one_in_its_first_wave_reaches_no_further_site() {
+    let mut shops = Shops::of(4).with_calls((20, 20));
+    shops.calls.insert("3", (20, 20));
+    shops.apply("2", "").unwrap();
+    shops.run(3);
+    let first = shops.updated();
+    let states = sites(&shops.world.kb, shops.fleet(), shops.world.now_ms);
+    assert!(
+        states
+            .iter()
+            .any(|it| matches!(it.state, SiteState::Waiting(_)))
+    );
+    shops.apply("3", "").unwrap();
+    shops.run(1);
+    assert_eq!(shops.updated(), first);
+    shops.run(30);
+    assert!(shops.fate(3).contains("got worse"), "{}", shops.fate(3));
+    assert_eq!(shops.count("1"), 4);
+}
+
+#[test]
 fn a_site_that_falls_silent_counts_against_max_failed() {
     for (rollout, stable) in [("", 2), (", maxFailed: 0", 1)] {
         let mut shops = Shops::of(4);

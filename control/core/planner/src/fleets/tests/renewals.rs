@@ -144,6 +144,10 @@ fn a_restart_goes_in_waves_unless_it_skips_them() {
     let mut shops = Shops::of(4);
     shops.apply("1", PILOT).unwrap();
     assert_eq!(shops.replaced_by(restart(false)), 1);
+    assert_eq!(shops.replaced_by(FleetStep::Abort), 1);
+    shops.apply("1", PILOT).unwrap();
+    assert_eq!(shops.fleet().requested, shops.fleet().stable);
+    assert_eq!(shops.replaced_by(restart(false)), 1);
     assert_eq!(shops.replaced_by(FleetStep::Promote), 3);
     assert_eq!(shops.replaced_by(restart(true)), 4);
     shops.apply("2", PILOT).unwrap();
