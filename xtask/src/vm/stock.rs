@@ -28,7 +28,7 @@ use crate::{
 };
 
 /// The packages that the demo installs besides the dependencies of the .deb.
-const DEMO_PACKAGES: &str = "conntrack, iptables";
+const DEMO_PACKAGES: &str = "iptables";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(super) enum Part {
