@@ -52,7 +52,7 @@ pub struct FleetState {
     pub requested: u64,
     /// The last revision that finished. It is always among `revisions`.
     pub stable: u64,
-    /// The last [`HISTORY`], and the stable one.
+    /// The last [`HISTORY`](crate::applications::HISTORY), and the stable one.
     pub revisions: BTreeMap<u64, Revision>,
     pub rollout: Option<Rollout>,
     pub sites: BTreeMap<Name, Site>,
