@@ -74,7 +74,7 @@ pub struct FleetRevision {
     pub state: String,
     /// The reason why it was undone.
     pub reason: Option<String>,
-    /// What started it, unless a goal did: a secret's new value, a pushed tag or a restart.
+    /// Its cause, unless that is a goal: a secret's new value, a pushed tag or a restart.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cause: Option<String>,
     /// The time at which it was applied.

@@ -290,7 +290,7 @@ impl CallJudge {
         found
     }
 
-    /// What speaks against the wave, and true if it need not wait for more calls.
+    /// The strongest finding against the wave, and true if it need not wait for more calls.
     fn trouble(&self, reports: &[Report<'_>], trial: &Trial<'_>) -> (Option<Assessment>, bool) {
         let none = Window::default();
         let [wave, others] = [&trial.wave, &trial.others].map(|sites| {

@@ -39,7 +39,7 @@ pub struct Revision {
     /// By service: the revision that last restarted it. A site restarts the service whenever this changes.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub restarts: BTreeMap<Name, u64>,
-    /// What started it, unless a goal did.
+    /// `None` if a goal started it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cause: Option<String>,
 }

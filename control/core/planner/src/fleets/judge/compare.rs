@@ -103,7 +103,7 @@ impl Levels {
     }
 }
 
-/// What the other sites lead one to expect of a site.
+/// The other sites' figures, from which a site's expected level follows.
 struct Control {
     metric: Metric,
     /// Their change since the wave began, as a difference and as a factor.
