@@ -54,6 +54,15 @@ impl Needs {
             ("psql", "postgresql"),
         ],
     };
+    /// A server and a client of TLS, and backups.
+    pub(crate) const SHOPS: Self = Self {
+        programs: &[
+            ("nginx", "nginx"),
+            ("openssl", "openssl"),
+            ("curl", "curl"),
+            ("restic", "restic"),
+        ],
+    };
     pub(crate) const ETCD: Self = Self {
         programs: &[("etcd", "etcd-server")],
     };

@@ -9,6 +9,7 @@ mod lines;
 mod paths;
 mod proxy;
 mod saturation;
+mod shops;
 mod unreachable;
 mod uplinks;
 
@@ -62,13 +63,15 @@ enum Story {
     Uplinks,
     /// The commands of docs/fleets.md, and a standby that takes over without the leads.
     Fleet,
+    /// A fleet's check undoes an nginx that fails behind TLS; Prometheus alerts; a site is pinned, and another replaced.
+    Shops,
 }
 
 impl NetworkArgs {
     fn stories(&self) -> &[Story] {
-        use Story::{Every, Fleet, Lines, Proxy, Saturation, Unreachable, Uplinks};
+        use Story::{Every, Fleet, Lines, Proxy, Saturation, Shops, Unreachable, Uplinks};
         match (self.long, &self.only[..]) {
-            (true, _) => &[Saturation, Unreachable, Proxy, Lines, Uplinks, Fleet],
+            (true, _) => &[Saturation, Unreachable, Proxy, Lines, Uplinks, Fleet, Shops],
             (false, []) => &[Every],
             (false, only) => only,
         }
@@ -94,6 +97,7 @@ pub(crate) fn run(args: &NetworkArgs) -> Result<()> {
         Story::Unreachable => unreachable::run(lab),
         Story::Uplinks => uplinks::run(lab),
         Story::Fleet => fleet::run(lab),
+        Story::Shops => shops::run(lab),
         Story::Proxy => proxy::run(lab),
         Story::Lines => lines::run(lab, &args.seeds),
     });

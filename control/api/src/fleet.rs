@@ -63,6 +63,12 @@ pub struct FleetSite {
     pub revision: Option<u64>,
     /// The wave that brought that, from 1.
     pub wave: Option<u32>,
+    /// True if it keeps its revision until it is released.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub pinned: bool,
+    /// The time since which the leads have not heard of it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub offline_since_ms: Option<u64>,
 }
 
 /// One revision of a fleet.
@@ -77,6 +83,9 @@ pub struct FleetRevision {
     /// Its cause, unless that is a goal: a secret's new value, a pushed tag or a restart.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cause: Option<String>,
+    /// The paths of the fields in which its goal differs from that of the last earlier revision that finished.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub changes: Vec<String>,
     /// The time at which it was applied.
     pub since_ms: u64,
     /// The digest that all sites run, by service.
@@ -90,7 +99,7 @@ pub struct FleetRevision {
 pub struct WaveVerdict {
     /// From 1.
     pub wave: u32,
-    /// `calls`, `readiness` or `user`.
+    /// `calls`, `check`, `readiness` or `user`.
     pub basis: String,
     /// The figures, or the reason why there are none.
     pub text: String,
@@ -119,9 +128,12 @@ pub struct FleetPreview {
 pub struct FleetRequest {
     /// The step.
     pub action: FleetAction,
-    /// For `rollback`: a revision that finished; by default the last one before the present.
+    /// For `rollback`: a revision that finished; by default the last one before the present. For `pin`: any that is listed; by default the site's own.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub revision: Option<u64>,
+    /// For `pin` and `release`: the cluster.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub site: Option<String>,
     /// For `restart`: one service; by default all but the jobs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub service: Option<String>,
@@ -135,6 +147,7 @@ impl From<FleetAction> for FleetRequest {
         Self {
             action,
             revision: None,
+            site: None,
             service: None,
             now: false,
         }
@@ -157,6 +170,10 @@ pub enum FleetAction {
     Rollback,
     /// Starts a revision that replaces instances, and resolves their tags anew.
     Restart,
+    /// Keeps one site on a revision, outside the waves.
+    Pin,
+    /// Lets a pinned site follow the fleet again.
+    Release,
 }
 
 /// A change of the values that fleets give one cluster's members.
@@ -174,6 +191,9 @@ pub struct ValuesResult {
     pub changed: bool,
     /// The log entry.
     pub index: u64,
+    /// True if no cluster has this name yet. One that joins under it gets the values.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_not_joined: bool,
     /// All that are set now.
     pub values: BTreeMap<String, String>,
 }

@@ -231,6 +231,7 @@ fn lead(
         &advertised(machine),
     ]));
     command.extend(words(&["--listen-tokens", &tokens]));
+    command.extend(words(&["--metrics", "127.0.0.1:9101"]));
     for peer in spec.leads() {
         let peer = format!("{}={}", lead_name(&peer), advertised(&peer));
         command.extend(words(&["--peer", &peer]));

@@ -31,7 +31,9 @@ use crate::{
 };
 
 mod facts;
+mod replace;
 mod reusable;
+mod values;
 
 /// Polling interval while a cluster drains.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -50,6 +52,10 @@ pub(crate) enum Clusters {
     JoinStrings(reusable::ListStrings),
     /// States a cluster's namespaces, region, tier or labels, which then hold whatever its agent reports; or its values for fleets.
     Set(facts::Set),
+    /// Sets the values that fleets give many clusters, from a CSV file.
+    SetValues(values::SetValues),
+    /// Replaces a cluster's dead machine: prints a join string, waits for the new one, and restores its volumes from their backups.
+    Replace(replace::Replace),
     /// Drains a cluster: it gets no new instances, and its instances move to other clusters, except those with volumes there.
     Drain(Drain),
     /// Returns a drained cluster to service.
@@ -67,6 +73,8 @@ impl Clusters {
             Self::JoinString(invite) => invite.run(),
             Self::JoinStrings(list) => list.run(),
             Self::Set(set) => set.run(),
+            Self::SetValues(set) => set.run(),
+            Self::Replace(replace) => replace.run(),
             Self::Drain(drain) => drain.run(),
             Self::Undrain(undrain) => undrain.run(),
             Self::Leave(leave) => leave.run(),

@@ -14,11 +14,12 @@ use bytes::Bytes;
 use clap::Args;
 use control_api::{
     call::{CHUNK, ExecQuery, Frame, Frames},
+    fleet::Fleet,
     http::{Binding, List},
 };
 use control_model::{
-    name::{NameError, ServiceName},
-    text::{printable, shortened},
+    name::{AppName, NameError, ServiceName},
+    text::{listed, printable, shortened},
 };
 use netmanager_api::dial::HostPort;
 use rustix::termios::{OptionalActions, Termios, tcgetattr, tcgetwinsize, tcsetattr};
@@ -154,7 +155,7 @@ impl CallRoute {
 /// Shows what the instances of a service write to standard output and standard error.
 #[derive(Debug, Args)]
 pub(crate) struct Logs {
-    /// namespace/application/service, with /INSTANCE or /INSTANCE@EPOCH to select one instance; see weft get bindings.
+    /// namespace/application/service, with /INSTANCE or /INSTANCE@EPOCH to select one instance; see weft get bindings. A fleet's service stands for all its sites.
     #[arg(value_name = "SERVICE[/INSTANCE]")]
     target: Target,
     /// Stream new output until the instances end.
@@ -172,16 +173,60 @@ pub(crate) struct Logs {
 
 impl Logs {
     pub(crate) fn run(self) -> anyhow::Result<()> {
-        runtime()?.block_on(self.print())
+        let runtime = runtime()?;
+        let readers = match runtime.block_on(self.readers(&self.target, "")) {
+            Ok(readers) => readers,
+            Err(error) => {
+                let fleet = super::fleet::instead(&self.leads, &self.target.service.app(), error)?;
+                runtime.block_on(self.readers_of_fleet(fleet))?
+            }
+        };
+        runtime.block_on(self.print(readers))
     }
 
-    async fn print(self) -> anyhow::Result<()> {
-        let (way, found) = self.target.find(&self.leads).await?;
+    async fn readers_of_fleet(&self, fleet: Fleet) -> anyhow::Result<Vec<Reader>> {
+        let sites = fleet.sites.iter().filter(|it| it.revision.is_some());
+        let (offline, online): (Vec<_>, Vec<_>) = sites.partition(|it| it.state == "offline");
+        if !offline.is_empty() {
+            eprintln!(
+                "note: these sites are offline: {}",
+                listed(offline.iter().map(|it| &*it.cluster))
+            );
+        }
+        let (mut readers, mut refusal) = (Vec::new(), None);
+        for site in online {
+            let service = site
+                .application
+                .parse::<AppName>()?
+                .service(&self.target.service.service);
+            match self
+                .readers(
+                    &Target {
+                        service,
+                        ..self.target
+                    },
+                    &format!("{}/", site.cluster),
+                )
+                .await
+            {
+                // Its revision may lack the service.
+                Err(error) if error.is::<Refused>() => refusal = Some(error),
+                found => readers.extend(found?),
+            }
+        }
+        refusal
+            .filter(|_| readers.is_empty())
+            .map_or(Ok(readers), Err)
+    }
+
+    /// One for each instance that is meant. `site` begins its lines.
+    async fn readers(&self, target: &Target, site: &str) -> anyhow::Result<Vec<Reader>> {
+        let (way, found) = target.find(&self.leads).await?;
         let mut query = format!("follow={}&previous={}", self.follow, self.previous);
         if let Some(tail) = self.tail {
             query += &format!("&tail={tail}");
         }
-        let service = self.target.service;
+        let (service, name) = (&target.service, &target.service.service);
         let reader = |number: u32, epoch: Option<u64>, prefix: String| {
             let epoch = epoch.map_or_else(String::new, |epoch| format!("&epoch={epoch}"));
             Reader {
@@ -190,30 +235,41 @@ impl Logs {
                 prefix,
             }
         };
-        if let Some(number) = self.target.instance {
+        if let Some(number) = target.instance {
             let life = found.iter().find(|it| it.is_active).or(found.last());
             // If the epoch is unknown, the lead explains why.
-            let epoch = life.map(|it| it.epoch).or(self.target.epoch);
-            return reader(number, epoch, String::new()).print().await;
+            let epoch = life.map(|it| it.epoch).or(target.epoch);
+            let prefix = (!site.is_empty()).then(|| format!("{site}{name}#{number} | "));
+            return Ok(vec![reader(number, epoch, prefix.unwrap_or_default())]);
         }
+        let readers = found.iter().map(|it| {
+            let (number, epoch) = (it.number, it.epoch);
+            let is_alone = found.iter().filter(|other| other.number == number).count() == 1;
+            let prefix = match is_alone {
+                true => format!("{site}{name}#{number} | "),
+                false => format!("{site}{name}#{number}@{epoch} | "),
+            };
+            reader(number, Some(epoch), prefix)
+        });
+        Ok(readers.collect())
+    }
+
+    async fn print(&self, mut found: Vec<Reader>) -> anyhow::Result<()> {
+        let service = &self.target.service;
         if found.is_empty() {
             bail!("{service} has no running instance: weft explain {service} shows why");
+        }
+        if let Some(only) = found.pop_if(|it| it.prefix.is_empty()) {
+            return only.print().await;
         }
         let count = found.len();
         if self.follow && count > MAX_FOLLOWED {
             bail!(
-                "{service} has {count} instances, and {MAX_FOLLOWED} can be followed at once: name one, as in {service}#0"
+                "{service} has {count} instances, and {MAX_FOLLOWED} can be followed at once: name one, as in {service}#0, or one member of a fleet"
             );
         }
         let (mut failed, mut following) = (0, JoinSet::new());
-        for it in &found {
-            let (name, number, epoch) = (&service.service, it.number, it.epoch);
-            let is_alone = found.iter().filter(|other| other.number == number).count() == 1;
-            let prefix = match is_alone {
-                true => format!("{name}#{number} | "),
-                false => format!("{name}#{number}@{epoch} | "),
-            };
-            let reader = reader(number, Some(epoch), prefix);
+        for reader in found {
             if self.follow {
                 following.spawn(reader.try_print());
             } else {

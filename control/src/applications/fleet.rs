@@ -1,13 +1,16 @@
 //! `weft rollout`, and `--wait` for fleets.
 
-use std::time::{Duration, Instant};
+use std::{
+    fmt::Display,
+    time::{Duration, Instant},
+};
 
 use clap::{Args, Subcommand};
 use control_api::{
     fleet::{Fleet, FleetAction, FleetPhase, FleetRequest},
     http::{Changed, List},
 };
-use control_model::name::AppName;
+use control_model::name::{AppName, Name};
 
 use super::rollout::{Wait, WaitFailed};
 use crate::{
@@ -33,6 +36,38 @@ pub(crate) enum Rollout {
     Abort(Step),
     /// Stops the members of the clusters that no longer match, after many did so at once. Their volumes stay.
     Prune(Step),
+    /// Keeps one site on its revision, or takes it to another, until it is released.
+    #[command(visible_alias = "hold")]
+    Pin(Pin),
+    /// Lets a pinned site follow the fleet again.
+    Release(OfSite),
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct OfSite {
+    #[command(flatten)]
+    step: Step,
+    /// The cluster.
+    site: Name,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct Pin {
+    #[command(flatten)]
+    of: OfSite,
+    /// Any revision that weft history lists; by default the site's own.
+    #[arg(long, value_name = "REVISION")]
+    to_revision: Option<u64>,
+}
+
+impl OfSite {
+    fn run(self, action: FleetAction, revision: Option<u64>) -> anyhow::Result<()> {
+        self.step.run(&FleetRequest {
+            site: Some(self.site.to_string()),
+            revision,
+            ..action.into()
+        })
+    }
 }
 
 #[derive(Debug, Args)]
@@ -73,6 +108,8 @@ impl Rollout {
                 };
                 it.common.write(&ask(leads, &name)?, text).and(waited)
             }
+            Self::Pin(it) => it.of.run(FleetAction::Pin, it.to_revision),
+            Self::Release(it) => it.run(FleetAction::Release, None),
             Self::Pause(it) => it.run(&FleetAction::Pause.into()),
             Self::Promote(it) => it.run(&FleetAction::Promote.into()),
             Self::Abort(it) => it.run(&FleetAction::Abort.into()),
@@ -96,9 +133,16 @@ impl Step {
             "in waves"
         };
         let restarting = format!("restarts {pace}, as revision {revision}");
+        let site = step.site.as_deref().unwrap_or_default();
+        let (pinning, releasing) = (
+            format!("leaves {site} out of its waves until weft rollout release"),
+            format!("takes {site} along again"),
+        );
         let (text, undoing) = match step.action {
             _ if !changed.changed => ("is as it was", Undoing::IsWanted),
             FleetAction::Restart => (&*restarting, Undoing::from_now(&fleet)),
+            FleetAction::Pin => (&*pinning, Undoing::from_now(&fleet)),
+            FleetAction::Release => (&*releasing, Undoing::from_now(&fleet)),
             FleetAction::Pause => ("is paused", Undoing::Fails),
             FleetAction::Promote => ("goes on", Undoing::Fails),
             FleetAction::Prune => (
@@ -130,6 +174,18 @@ impl Undoing {
     }
 }
 
+/// The fleet of this name, for a request about an application that the lead has refused with `error`.
+pub(crate) fn instead(
+    leads: &Leads,
+    name: &impl Display,
+    error: anyhow::Error,
+) -> anyhow::Result<Fleet> {
+    match error.is::<Refused>() {
+        true => ask(leads, &name.to_string()).map_err(|_| error),
+        false => Err(error),
+    }
+}
+
 /// The fleets that a caller may see, without their sites.
 pub(super) fn list(leads: &Leads) -> anyhow::Result<Vec<Fleet>> {
     let fleets: List<Fleet> = leads.ask(&ApiRequest::get("/v1/fleets?consistent=true"))?;
@@ -156,7 +212,7 @@ pub(super) fn noting_revisions<T>(
     Ok(result)
 }
 
-fn ask(leads: &Leads, name: &str) -> anyhow::Result<Fleet> {
+pub(crate) fn ask(leads: &Leads, name: &str) -> anyhow::Result<Fleet> {
     leads.ask(&ApiRequest::get(&format!("/v1/fleets/{name}")))
 }
 

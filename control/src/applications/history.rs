@@ -23,7 +23,7 @@ const DIGEST_WIDTH: usize = 19;
 
 #[derive(Debug, Args)]
 pub(crate) struct History {
-    /// namespace/application/service, or namespace/application.
+    /// namespace/application/service, namespace/application, or namespace/fleet.
     #[arg(value_name = "NAME")]
     subject: Subject,
     #[command(flatten)]
@@ -32,6 +32,14 @@ pub(crate) struct History {
 
 impl History {
     pub(crate) fn run(self) -> anyhow::Result<()> {
+        self.of_application().or_else(|error| {
+            let fleet = super::fleet::instead(&self.common.leads, &self.subject.app(), error)?;
+            self.common
+                .write(&fleet, |it| show::fleet::revisions(it, usize::MAX))
+        })
+    }
+
+    fn of_application(&self) -> anyhow::Result<()> {
         match &self.subject {
             Subject::Application(application) => {
                 let mut moves = self.moves(application)?;

@@ -10,6 +10,15 @@ pub(crate) enum Subject {
     Service(ServiceName),
 }
 
+impl Subject {
+    pub(crate) fn app(&self) -> AppName {
+        match self {
+            Self::Application(app) => app.clone(),
+            Self::Service(service) => service.app(),
+        }
+    }
+}
+
 impl FromStr for Subject {
     type Err = NameError;
 

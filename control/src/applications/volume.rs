@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use control_api::{
-    http::{Changed, List, MigrationRequest},
+    http::{Changed, List, Migration, MigrationRequest},
     volume::Volume,
 };
 use control_model::{
@@ -230,6 +230,25 @@ pub(crate) struct Restore {
     common: Common,
 }
 
+/// Restores a slot, and waits until it runs.
+pub(crate) fn restore(
+    leads: &Leads,
+    request: &MigrationRequest,
+    key: Option<String>,
+    wait: &Wait,
+) -> anyhow::Result<Migration> {
+    let slot: Slot = request.slot.parse()?;
+    start(leads, request, key)?;
+    let restored = await_copy(leads, &request.slot, wait.timeout)?
+        .ok_or_else(|| WaitFailed(format!("{slot} was deleted meanwhile")))?;
+    wait.for_move(leads, &slot, &restored.to.parse()?)?;
+    let listed = volumes_of(leads, &slot).unwrap_or_default();
+    for warning in left_behind(&slot, &listed) {
+        eprintln!("warning: {warning}");
+    }
+    Ok(restored)
+}
+
 impl Restore {
     fn run(mut self) -> anyhow::Result<()> {
         let (slot, leads) = (&self.slot, &self.common.leads);
@@ -239,15 +258,8 @@ impl Restore {
             snapshot: Some(self.snapshot),
             ..MigrationRequest::default()
         };
-        start(leads, &request, self.once.key())?;
-        let restored = await_copy(leads, &request.slot, self.wait.timeout)?
-            .ok_or_else(|| WaitFailed(format!("{slot} was deleted meanwhile")))?;
         self.wait.wait = true;
-        self.wait.for_move(leads, slot, &restored.to.parse()?)?;
-        let listed = volumes_of(leads, slot).unwrap_or_default();
-        for warning in left_behind(slot, &listed) {
-            eprintln!("warning: {warning}");
-        }
+        let restored = restore(leads, &request, self.once.key(), &self.wait)?;
         self.common.write(&restored, |it| {
             format!(
                 "{slot} runs in {}: {}",

@@ -1,5 +1,7 @@
 //! `weft top`.
 
+use std::collections::BTreeSet;
+
 use clap::Args;
 use control_api::http::{List, NodeUsage, ServiceLoad};
 use control_model::name::Name;
@@ -12,7 +14,7 @@ use crate::{
 
 #[derive(Debug, Args)]
 pub(crate) struct Top {
-    /// Only this application.
+    /// Only this application, or the members of this fleet.
     #[arg(value_name = "[NAMESPACE/]NAME")]
     name: Option<String>,
     /// List only this namespace.
@@ -53,8 +55,17 @@ impl Top {
         let prefix = self.namespace.map(|name| format!("{name}/"));
         if let Some(name) = &self.name {
             let name = super::get::application_name(name, prefix)?;
-            let prefix = format!("{name}/");
-            loads.items.retain(|it| it.service.starts_with(&prefix));
+            let fleet = crate::applications::fleet::ask(&self.leads, &name.to_string());
+            let members = fleet
+                .into_iter()
+                .flat_map(|it| it.sites)
+                .map(|it| it.application);
+            let names = BTreeSet::from_iter(members.chain([name.to_string()]));
+            loads.items.retain(|it| {
+                it.service
+                    .rsplit_once('/')
+                    .is_some_and(|it| names.contains(it.0))
+            });
             anyhow::ensure!(
                 !loads.items.is_empty(),
                 "there is no application {name}: see weft get applications"

@@ -59,7 +59,7 @@ pub(crate) fn whole_status(fleet: &Fleet) -> String {
 pub(crate) fn folded_status(fleet: &Fleet) -> String {
     let (mut groups, folding) = (BTreeMap::<_, Vec<_>>::new(), Folding::default());
     for it in &fleet.sites {
-        let reason = folding.pattern(&it.reason.replace(&it.cluster, ""));
+        let reason = folding.pattern(&reason(it).replace(&it.cluster, ""));
         let key = (&it.state, it.revision, it.wave, reason);
         groups.entry(key).or_default().push(it);
     }
@@ -80,6 +80,17 @@ pub(crate) fn folded_status(fleet: &Fleet) -> String {
     status(fleet, groups)
 }
 
+fn reason(site: &FleetSite) -> String {
+    let offline = site
+        .offline_since_ms
+        .map(|it| format!("since {} UTC; it catches up when it returns", moment(it)));
+    let pinned = site
+        .pinned
+        .then(|| "it is pinned until weft rollout release".to_owned());
+    let own = Some(site.reason.clone()).filter(|it| !it.is_empty());
+    Vec::from_iter([offline, own, pinned].into_iter().flatten()).join("; ")
+}
+
 fn status(fleet: &Fleet, groups: Vec<Vec<&FleetSite>>) -> String {
     let rows = groups.iter().map(|group| {
         let (first, others) = (group[0], group.len() - 1);
@@ -89,7 +100,7 @@ fn status(fleet: &Fleet, groups: Vec<Vec<&FleetSite>>) -> String {
             first.state.clone(),
             or_dash(first.revision.map(|it| it.to_string())),
             or_dash(first.wave.map(|it| it.to_string())),
-            or_dash(Some(first.reason.clone()).filter(|it| !it.is_empty())),
+            or_dash(Some(reason(first)).filter(|it| !it.is_empty())),
         ]
     });
     let mut lines = vec![progress(fleet), fleet.message.clone(), String::new()];
@@ -97,6 +108,13 @@ fn status(fleet: &Fleet, groups: Vec<Vec<&FleetSite>>) -> String {
         table(&["SITE", "STATE", "REVISION", "WAVE", "REASON"], rows),
         String::new(),
     ]);
+    lines.push(revisions(fleet, 1));
+    lines.join("\n")
+}
+
+/// Newest first. The first `detailed` ones have their verdicts.
+pub(crate) fn revisions(fleet: &Fleet, detailed: usize) -> String {
+    let mut lines = Vec::new();
     for (age, it) in fleet.revisions.iter().rev().enumerate() {
         let reason = it.reason.as_ref().map(|it| format!(": {it}"));
         let (state, reason) = (it.state.replace('_', " "), reason.unwrap_or_default());
@@ -109,7 +127,7 @@ fn status(fleet: &Fleet, groups: Vec<Vec<&FleetSite>>) -> String {
             it.revision,
             cause.unwrap_or_default()
         ));
-        let verdicts = it.verdicts.iter().filter(|_| age == 0);
+        let verdicts = it.verdicts.iter().filter(|_| age < detailed);
         lines.extend(verdicts.map(|it| format!("  wave {} {}", it.wave, it.text)));
     }
     lines.join("\n")

@@ -31,17 +31,13 @@ pub(crate) fn planned(plan: &Plan, format: Format) -> String {
     let mut blocks = Vec::from_iter((!has_only_fleets).then(|| summary(plan)));
     for it in plan.applications.iter().filter(|it| !is_quiet(it)) {
         let mut lines = application(it, format);
-        if plan.applications.len() > 1 && it.fleet.is_none() {
+        if plan.applications.len() > 1 {
             lines.push(format!("  {}", totals_in_line(&it.before, &it.after)));
         }
         blocks.push(lines.join("\n"));
     }
-    blocks.extend((!has_only_fleets).then(|| totals(&plan.before, &plan.after)));
-    if plan.applications.iter().any(|it| it.fleet.is_some()) {
-        let text =
-            "Nothing was changed. A plan does not check that a fleet's members fit their sites.";
-        blocks.push(text.to_owned());
-    }
+    blocks.push(totals(&plan.before, &plan.after));
+    blocks.extend(has_only_fleets.then(|| "Nothing was changed.".to_owned()));
     blocks.join("\n\n")
 }
 

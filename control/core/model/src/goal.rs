@@ -240,6 +240,12 @@ impl Application {
     #[must_use]
     pub fn level(&self) -> u32 {
         let features = self.services.values().flat_map(Service::features);
+        let is_renewed = self.fleet.as_ref().is_some_and(|it| {
+            it.check.is_some()
+                || self.services.values().any(Service::has_templated_place)
+                || (self.grants.iter()).any(|it| matches!(it.to, Grantee::Namespace(_)))
+        });
+        let features = features.chain(is_renewed.then_some(Feature::Renewals));
         features.map(Feature::level).max().unwrap_or(0)
     }
 }
@@ -611,7 +617,7 @@ pub struct Grant {
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Grantee {
-    /// All instances of a namespace.
+    /// All instances and attached pods of a namespace; for a fleet's member, those in its own site.
     Namespace(Name),
     /// Processes on the hosts of a cluster, and unattached pods there.
     HostsOf(Name),

@@ -1,7 +1,7 @@
 //! Decides which sites of a fleet get which revision, and whether a wave has passed.
 //!
 //! ```text
-//!  each planning step:  members::follow --> Update, Remove
+//!  each planning step:  members::follow --> Update, Remove, Check
 //!  each 5 s:            calls --> judge --> waves --> Pass, Hold, NextWave, Condemn, or Update for one more site
 //! ```
 
@@ -19,6 +19,7 @@ pub use self::{
     waves::Waves,
 };
 
+mod checks;
 mod judge;
 mod members;
 mod preview;
@@ -46,12 +47,16 @@ pub struct SiteView<'a> {
     /// The wave that brought it the revision.
     pub wave: Option<u32>,
     pub state: SiteState,
+    /// The state of its member's check, if it has one.
+    pub check: Option<Readiness>,
 }
 
 /// The sites of a fleet, in time linear in their services.
 #[must_use]
 pub fn sites<'a>(kb: &'a KnowledgeBase, fleet: &'a FleetState, now_ms: u64) -> Vec<SiteView<'a>> {
-    sites_by(kb, fleet, |member, _| fleets::readiness(kb, member, now_ms))
+    sites_by(kb, fleet, now_ms, |member, _| {
+        fleets::readiness(kb, member, now_ms)
+    })
 }
 
 /// The sites as a wave sees them: without the services that were broken before.
@@ -60,7 +65,7 @@ fn judged_sites<'a>(
     fleet: &'a FleetState,
     now_ms: u64,
 ) -> Vec<SiteView<'a>> {
-    sites_by(kb, fleet, |member, site| match site {
+    sites_by(kb, fleet, now_ms, |member, site| match site {
         Some(it) => fleets::readiness_without(kb, member, &it.excused, now_ms),
         None => fleets::readiness(kb, member, now_ms),
     })
@@ -69,6 +74,7 @@ fn judged_sites<'a>(
 fn sites_by<'a>(
     kb: &'a KnowledgeBase,
     fleet: &'a FleetState,
+    now_ms: u64,
     readiness: impl Fn(&AppState, Option<&Site>) -> Readiness,
 ) -> Vec<SiteView<'a>> {
     let view = |cluster: &'a Name, is_leaving: bool| {
@@ -88,7 +94,7 @@ fn sites_by<'a>(
                     Readiness::Failed(reason) => SiteState::Failed(reason),
                 }
             }
-            _ => SiteState::Waiting("it awaits its turn".to_owned()),
+            _ => SiteState::Waiting("the leader is about to update it".to_owned()),
         };
         SiteView {
             cluster,
@@ -97,6 +103,7 @@ fn sites_by<'a>(
                 .filter(|it| it.refusal.is_none())
                 .and_then(|it| it.wave),
             state,
+            check: member.and_then(|it| fleets::check_state(kb, it, now_ms)),
         }
     };
     let matching = fleets::matching(kb, &fleet.goal).map(|it| view(it.0, false));

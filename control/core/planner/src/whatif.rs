@@ -75,7 +75,12 @@ pub fn run(
         return Err(refusals);
     }
     let mut concerned: BTreeSet<AppName> = goals.keys().cloned().collect();
-    concerned.extend(scenario.residents(&kb));
+    concerned.extend(
+        scenario
+            .residents(&kb)
+            .into_iter()
+            .chain(scenario.members(&kb)),
+    );
     let mut planner = match kb.applications().len() <= FEW || scenario.attracts(&kb) {
         true => Planner::default(),
         false => Planner::optimising_only(concerned.clone()),

@@ -52,7 +52,7 @@ pub struct FleetState {
     pub requested: u64,
     /// The last revision that finished. It is always among `revisions`.
     pub stable: u64,
-    /// The last [`HISTORY`](crate::applications::HISTORY), and the stable one.
+    /// The last [`HISTORY`](crate::applications::HISTORY), the stable one and the pinned ones.
     pub revisions: BTreeMap<u64, Revision>,
     pub rollout: Option<Rollout>,
     pub sites: BTreeMap<Name, Site>,
@@ -60,6 +60,9 @@ pub struct FleetState {
     pub generation: u64,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub departed: Option<Departed>,
+    /// By site: the revision that it keeps, whatever becomes of the fleet.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub pins: BTreeMap<Name, u64>,
 }
 
 /// The members that have stopped lately because their clusters no longer matched.
@@ -84,6 +87,8 @@ pub struct Verdict {
 pub enum Basis {
     /// Every changed service with ports had enough calls, and their outcomes could be read.
     Calls,
+    /// The fleet's own check has succeeded, and the calls prove nothing.
+    Check,
     Readiness,
     /// A user promoted it before any verdict.
     User,
@@ -119,6 +124,9 @@ pub struct Site {
     /// The services that were not ready before, and that the revision leaves as they are. They say nothing about it.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub excused: BTreeSet<Name>,
+    /// Log time at which the fleet's check last began there.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub checked_ms: Option<u64>,
 }
 
 /// One change of a fleet.
@@ -148,6 +156,11 @@ pub enum FleetStep {
     },
     /// Ends the count of [`FleetState::departed`].
     ForgetDepartures,
+    /// Runs the fleet's check in these sites, also if it has run before.
+    Check(Vec<Name>),
+    /// Keeps a site on a revision; by default on its present one.
+    Pin(Name, Option<u64>),
+    Release(Name),
 }
 
 impl FleetStep {
@@ -160,6 +173,8 @@ impl FleetStep {
             Self::Prune => "remove the members that have left",
             Self::RollBack(_) => "roll back",
             Self::Restart { .. } => "restart",
+            Self::Pin(..) => "pin a site of",
+            Self::Release(_) => "release a site of",
             _ => "advance",
         }
     }
@@ -172,7 +187,7 @@ log_times! {
     Revision: since_ms, verdicts;
     Verdict: at_ms;
     Rollout: since_ms;
-    Site: since_ms;
+    Site: since_ms, checked_ms;
 }
 
 impl FleetState {
@@ -232,6 +247,26 @@ impl FleetState {
         }
     }
 
+    /// The revision that a pin means.
+    fn pinnable(&self, site: &Name, revision: Option<u64>) -> Result<u64, Refusal> {
+        let refuse = |field, what: String| {
+            let name = &self.goal.name;
+            invalid(
+                field,
+                format!("{name} has no {what}: see weft rollout status {name} --all"),
+            )
+        };
+        let present = self
+            .sites
+            .get(site)
+            .ok_or_else(|| refuse("site", format!("site {site}")))?;
+        let revision = revision.unwrap_or(present.revision);
+        match self.revisions.contains_key(&revision) {
+            true => Ok(revision),
+            false => Err(refuse("revision", format!("revision {revision}"))),
+        }
+    }
+
     fn roll_back(&mut self, name: &AppName, to: Option<u64>) -> Outcome {
         let is_finished = |it: &(&u64, &Revision)| it.1.fate == Fate::Finished;
         let mut finished = self.revisions.iter().rev().filter(is_finished);
@@ -266,7 +301,10 @@ impl Fleets {
     pub(crate) fn put_site(&mut self, name: &AppName, cluster: &Name, site: Option<Site>) {
         match (self.change(name), site) {
             (Some(fleet), Some(site)) => fleet.sites.insert(cluster.clone(), site),
-            (Some(fleet), None) => fleet.sites.remove(cluster),
+            (Some(fleet), None) => {
+                fleet.pins.remove(cluster);
+                fleet.sites.remove(cluster)
+            }
             (None, _) => None,
         };
     }
@@ -317,6 +355,18 @@ impl Fleets {
                     fleet.finish_at_once()?;
                 }
             }
+            (FleetStep::Pin(site, revision), _) => {
+                let revision = fleet.pinnable(site, *revision)?;
+                if fleet.pins.insert(site.clone(), revision) == Some(revision) {
+                    return Ok(Applied::Unchanged);
+                }
+            }
+            (FleetStep::Release(site), _) => {
+                fleet.pinnable(site, Some(fleet.stable))?;
+                if fleet.pins.remove(site).is_none() {
+                    return Ok(Applied::Unchanged);
+                }
+            }
             (_, None) => {
                 let problem = format!(
                     "{name} has no rollout under way: weft rollout status {name} shows how the last one ended"
@@ -339,6 +389,7 @@ impl Fleets {
                 FleetStep::Update(_)
                 | FleetStep::Remove(_)
                 | FleetStep::Prune
+                | FleetStep::Check(_)
                 | FleetStep::ForgetDepartures,
                 _,
             ) => {
@@ -348,6 +399,24 @@ impl Fleets {
         fleet.generation = fleet.generation.saturating_add(1);
         self.fleets.insert(name.clone(), Arc::new(fleet));
         Ok(Applied::Changed)
+    }
+
+    pub(crate) fn note_check(
+        &mut self,
+        meta: &Meta,
+        name: &AppName,
+        cluster: &Name,
+        refusal: Option<String>,
+    ) {
+        if let Some(site) = self.change(name).and_then(|it| it.sites.get_mut(cluster)) {
+            site.checked_ms = Some(meta.log_time_ms());
+            if let Some(reason) = refusal {
+                (site.refusal, site.since_ms) = (
+                    Some(format!("its check cannot run: {reason}")),
+                    meta.log_time_ms(),
+                );
+            }
+        }
     }
 
     /// Sets a cluster's values, and removes those that are `None`. Its members get them at once.

@@ -8,6 +8,7 @@ use control_model::goal::{
 use control_planner::fleets::{self, SiteState};
 use control_state::{
     base::KnowledgeBase,
+    clusters::ClusterState,
     fleets::{Fate, FleetState, Revision, Rollout},
 };
 
@@ -18,15 +19,25 @@ const STARTING_MS: u64 = 600_000;
 pub fn fleet(base: &KnowledgeBase, state: &FleetState, now_ms: u64) -> Fleet {
     let mut counts = SiteCounts::default();
     let sites = fleets::sites(base, state, now_ms).into_iter().map(|it| {
-        let is_current = it.revision == Some(state.target());
+        let (is_current, pin) = (
+            it.revision == Some(state.target()),
+            state.pins.get(it.cluster),
+        );
         let (word, count, reason) = match it.state {
+            SiteState::Ready if pin.is_some() && pin == it.revision.as_ref() => {
+                ("ready", &mut counts.ready, String::new())
+            }
             SiteState::Ready if is_current => ("ready", &mut counts.ready, String::new()),
-            SiteState::Ready => ("outdated", &mut counts.outdated, String::new()),
+            SiteState::Ready => ("outdated", &mut counts.outdated, turn(state, it.revision)),
             SiteState::Waiting(reason) => ("starting", &mut counts.starting, reason),
             SiteState::Offline => ("offline", &mut counts.offline, String::new()),
             SiteState::Failed(reason) => ("failed", &mut counts.failed, reason),
             SiteState::Blocked(reason) => ("blocked", &mut counts.blocked, reason),
-            SiteState::Leaving => ("leaving", &mut counts.leaving, String::new()),
+            SiteState::Leaving => (
+                "leaving",
+                &mut counts.leaving,
+                "it no longer matches, and runs on until weft rollout prune".to_owned(),
+            ),
         };
         *count += 1;
         FleetSite {
@@ -36,6 +47,11 @@ pub fn fleet(base: &KnowledgeBase, state: &FleetState, now_ms: u64) -> Fleet {
             reason,
             revision: it.revision,
             wave: it.wave.filter(|_| is_current).map(|it| it + 1),
+            pinned: pin.is_some(),
+            offline_since_ms: match base.clusters().get(it.cluster).map(|it| it.state) {
+                Some(ClusterState::Lost { since_ms }) => Some(since_ms),
+                _ => None,
+            },
         }
     });
     let sites = Vec::from_iter(sites);
@@ -67,6 +83,26 @@ pub fn fleet(base: &KnowledgeBase, state: &FleetState, now_ms: u64) -> Fleet {
         counts,
         sites,
         revisions: state.revisions.iter().map(revision).collect(),
+    }
+}
+
+/// The reason why a site that is ready lacks the target.
+fn turn(state: &FleetState, revision: Option<u64>) -> String {
+    let Some(rollout) = state
+        .rollout
+        .as_ref()
+        .filter(|_| revision <= Some(state.newest()))
+    else {
+        return match revision > Some(state.newest()) {
+            true => "the leads have lost its revision: apply the goal file again".to_owned(),
+            false => "the leader is about to update it".to_owned(),
+        };
+    };
+    let wave = rollout.wave + 1;
+    match rollout.hold {
+        Some(_) => format!("it waits while wave {wave} is held"),
+        None if rollout.is_paused => "it waits while the rollout is paused".to_owned(),
+        None => format!("it waits for a wave after wave {wave}"),
     }
 }
 
@@ -122,7 +158,10 @@ fn at_rest(
         return (FleetPhase::Progressing, describe(site));
     }
     let is_ahead = |it: &&FleetSite| it.revision > Some(state.newest());
-    let stalled = match sites.iter().find(|it| !it.reason.is_empty()) {
+    let stalled = match sites
+        .iter()
+        .find(|it| ["starting", "failed", "blocked"].contains(&&*it.state))
+    {
         _ if counts.outdated as usize > sites.iter().filter(is_ahead).count() => {
             return (FleetPhase::Progressing, "sites await their turn".to_owned());
         }
@@ -165,6 +204,7 @@ fn revision((number, revision): (&u64, &Revision)) -> FleetRevision {
         state: state.to_owned(),
         reason,
         cause: revision.cause.clone(),
+        changes: Vec::new(),
         since_ms: revision.since_ms,
         digests: images
             .map(|(name, it)| (name.to_string(), it.digest.clone()))

@@ -201,8 +201,14 @@ impl Set {
         }
         let path = format!("/v1/clusters/{}/values", self.name);
         let ask = ApiRequest::post(&path).json(&ValuesRequest { values })?;
-        let result = self.common.leads.ask(&ask)?;
-        self.common.write(&result, |it: &ValuesResult| {
+        let result: ValuesResult = self.common.leads.ask(&ask)?;
+        if result.has_not_joined {
+            eprintln!(
+                "note: there is no cluster {} yet; one that joins under this name gets the values",
+                self.name
+            );
+        }
+        self.common.write(&result, |it| {
             let values = it
                 .values
                 .iter()

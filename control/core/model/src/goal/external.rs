@@ -2,15 +2,18 @@
 //!
 //! The forwarder has the network of any other instance, and dials only the addresses that [`Forwarding::refusal`] admits.
 
-use std::{collections::BTreeSet, net::IpAddr};
+use std::{collections::BTreeSet, net::IpAddr, str::FromStr};
 
 use ebpf_common::addr::Policy;
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
-use crate::goal::{
-    PolicyName, Port, Protocol,
-    runtime::{Probe, ProbeCheck},
+use crate::{
+    goal::{
+        PolicyName, Port, Protocol,
+        runtime::{Probe, ProbeCheck},
+    },
+    text::shortened,
 };
 
 pub const MAX_ADDRESSES: usize = 64;
@@ -27,6 +30,37 @@ pub enum External {
     /// It is resolved where the forwarder runs.
     Name(String),
     Addresses(Vec<IpAddr>),
+}
+
+impl FromStr for External {
+    type Err = String;
+
+    /// Takes a host name, or addresses with commas between them.
+    fn from_str(text: &str) -> Result<Self, String> {
+        let addresses = text.split(',').map(|it| it.trim().parse::<IpAddr>());
+        let Ok(addresses) = addresses.collect::<Result<Vec<_>, _>>() else {
+            return match is_host_name(text.strip_suffix('.').unwrap_or(text)) {
+                true => Ok(Self::Name(text.to_ascii_lowercase())),
+                false => Err(format!(
+                    "the target {:?} is neither a host name nor IP addresses",
+                    shortened(text, 80)
+                )),
+            };
+        };
+        match addresses.iter().find_map(|it| Some((it, refusal(*it)?))) {
+            Some((address, problem)) => Err(format!("the target {address} {problem}")),
+            None if addresses.len() > MAX_ADDRESSES => Err(format!(
+                "the target has more than {MAX_ADDRESSES} addresses"
+            )),
+            None => Ok(Self::Addresses(addresses)),
+        }
+    }
+}
+
+pub(super) fn is_host_name(text: &str) -> bool {
+    let is_letter = |it: u8| it.is_ascii_alphanumeric() || b"-_".contains(&it);
+    let is_label = |it: &str| (1..=63).contains(&it.len()) && it.bytes().all(is_letter);
+    text.len() <= 253 && text.split('.').all(is_label)
 }
 
 /// The choice among the addresses that work.

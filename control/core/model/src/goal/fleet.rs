@@ -11,7 +11,7 @@ use std::{borrow::Cow, collections::BTreeMap, hash::Hasher};
 use fnv::FnvHasher;
 use serde::{Deserialize, Serialize};
 
-use super::{Application, Portion, Service};
+use super::{Application, Portion, Service, backup::repository_problem, external::External};
 use crate::{
     label::Requirement,
     name::{AppName, Name},
@@ -37,6 +37,9 @@ pub struct Fleet {
     /// As written; see [`Fleet::waves`].
     pub waves: Vec<Wave>,
     pub max_failed: Option<Portion>,
+    /// The job that runs in each site once a revision is ready there.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub check: Option<Name>,
 }
 
 /// The empty one selects every cluster.
@@ -83,6 +86,9 @@ pub struct Membership {
     pub fleet: Name,
     pub cluster: Name,
     pub revision: u64,
+    /// The fleet's check. It has no replicas until the other services are ready.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub check: Option<Name>,
 }
 
 impl Fleet {
@@ -207,7 +213,40 @@ impl Service {
     pub(super) fn templated(&mut self) -> impl Iterator<Item = &mut String> {
         let files = self.runtime.files.iter_mut().map(|it| &mut it.content);
         let words = self.command.iter_mut().chain(&mut self.runtime.args);
-        self.env.values_mut().chain(words).chain(files)
+        let target = match self.runtime.external.as_deref_mut() {
+            Some(External::Name(name)) => Some(name),
+            _ => None,
+        };
+        let places = target
+            .into_iter()
+            .chain(self.backup.as_mut().map(|it| &mut it.repository));
+        self.env
+            .values_mut()
+            .chain(words)
+            .chain(files)
+            .chain(places)
+    }
+
+    /// True if its outside target or its repository differs from site to site.
+    pub(super) fn has_templated_place(&self) -> bool {
+        matches!(self.runtime.external.as_deref(), Some(External::Name(it)) if has_placeholder(it))
+            || self
+                .backup
+                .as_ref()
+                .is_some_and(|it| has_placeholder(&it.repository))
+    }
+
+    /// Checks the outside target and the repository that values have given.
+    fn check_places(&mut self) -> Result<(), String> {
+        if let Some(target) = self.runtime.external.as_deref_mut()
+            && let External::Name(text) = target
+        {
+            *target = text.parse()?;
+        }
+        self.backup
+            .as_ref()
+            .and_then(|it| repository_problem(&it.repository))
+            .map_or(Ok(()), Err)
     }
 
     /// True if the values of a fleet have given both the same texts.
@@ -242,7 +281,7 @@ impl Application {
     pub fn is_revision_of(&self, other: &Self) -> bool {
         let plain = |it: &Self| {
             let mut it = it.clone();
-            (it.fleet.take().map(|it| it.values), it)
+            (it.fleet.take().map(|it| (it.values, it.check)), it)
         };
         plain(self) == plain(other)
     }
@@ -259,17 +298,28 @@ impl Application {
     /// This fleet's member in a cluster that has these values.
     ///
     /// # Errors
-    /// Names a missing value.
+    /// Names a value that is missing, or that gives no valid target or repository.
     pub fn member(&self, cluster: &Name, revision: u64, values: &Values) -> Result<Self, String> {
         let mut member = self.clone();
-        let defaults = member.fleet.take().unwrap_or_default().values;
+        let Fleet {
+            values: defaults,
+            check,
+            ..
+        } = *member.fleet.take().unwrap_or_default();
         let value = |key: &str| Some(values.get(key).or_else(|| defaults.get(key))?.as_str());
         let name = member_name(&self.name, cluster);
-        for service in member.services.values_mut() {
+        for (own, service) in &mut member.services {
+            let has_templated_place = service.has_templated_place();
             for text in service.templated() {
                 if let Cow::Owned(replaced) = substitute(text, cluster.as_str(), value)? {
                     *text = replaced;
                 }
+            }
+            if has_templated_place {
+                service.check_places().map_err(|it| format!("in {own}, {it}: correct the site's value with weft cluster set {cluster} --value"))?;
+            }
+            if check.as_ref() == Some(own) {
+                service.replicas = 0;
             }
             service.constraints.clusters = [cluster.clone()].into();
             // Two fleets share a network within each site.
@@ -287,6 +337,7 @@ impl Application {
             fleet: self.name.name.clone(),
             cluster: cluster.clone(),
             revision,
+            check,
         });
         Ok(member)
     }

@@ -9,7 +9,7 @@ use control_state::{
     bindings::migration::{Reason, State},
     clusters::ClusterState,
     fleets::Fate,
-    query::slots,
+    query::{offline, slots},
     volumes::Stage,
 };
 use serde::{Deserialize, Serialize};
@@ -22,6 +22,7 @@ use crate::{
 
 /// Marks a service from the event of a condition until it is healthy again.
 const UNHEALTHY: &str = "unhealthy";
+const LAG_MS: u64 = 24 * 3_600_000;
 
 /// The state at the last observation. It names only the objects that have had an event.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -160,6 +161,12 @@ impl Observer<'_> {
                     _ => {}
                 }
             }
+            if let Some(revision) = fleet.target_revision().filter(|_| fleet.rollout.is_some())
+                && self.next.log_ms.saturating_sub(revision.since_ms) >= LAG_MS
+            {
+                let message = format!("revision {} has been rolling out for a day", fleet.target());
+                self.holds(event(self.now_ms, "rollout_lagging", &message).warning());
+            }
             if let Some(rollout) = &fleet.rollout
                 && let Some(reason) = &rollout.hold
             {
@@ -178,12 +185,18 @@ impl Observer<'_> {
         for (name, cluster) in self.kb.clusters().iter() {
             let event =
                 |at_ms, reason, message| Event::new(Kind::Cluster, name, at_ms, reason, message);
+            let is_offline = offline::site_since_ms(self.kb, name).is_some();
             match cluster.state {
+                ClusterState::Lost { since_ms } if is_offline => {
+                    let message = "it keeps what it runs, and catches up when it returns";
+                    self.holds(event(since_ms, "offline", message).warning());
+                }
                 ClusterState::Lost { since_ms } => {
                     self.holds(event(since_ms, "lost", "its agent is silent").warning())
                 }
                 ClusterState::Ready => {
-                    self.ends("lost", event(now_ms, "ready", "its agent is back"))
+                    self.ends("lost", event(now_ms, "ready", "its agent is back"));
+                    self.ends("offline", event(now_ms, "ready", "it is online again"));
                 }
             }
             self.drain(Kind::Cluster, name.as_str(), cluster.drained_since_ms);
@@ -210,6 +223,8 @@ impl Observer<'_> {
                     Event::new(Kind::Node, &name, at_ms, reason, message)
                 };
                 match node.not_ready_since_ms.or(node.absent_since_ms) {
+                    // The site's event stands for its nodes.
+                    Some(_) if is_offline && !was_lost => {}
                     Some(at_ms) => self.holds(event(at_ms, "lost", "it is not ready").warning()),
                     None => self.ends("lost", event(now_ms, "ready", "it is ready again")),
                 }

@@ -39,7 +39,11 @@ pub(crate) fn follow(kb: &KnowledgeBase, now_ms: u64) -> Vec<Command> {
             return Some(FleetStep::Remove(leaving));
         }
         let updates = Vec::from_iter(due(kb, fleet, now_ms).take(BATCH));
-        (!updates.is_empty()).then_some(FleetStep::Update(updates))
+        if !updates.is_empty() {
+            return Some(FleetStep::Update(updates));
+        }
+        let checks = Vec::from_iter(super::checks::due(kb, fleet, now_ms).take(BATCH).cloned());
+        (!checks.is_empty()).then_some(FleetStep::Check(checks))
     };
     let steps = kb
         .fleets()
@@ -73,6 +77,7 @@ pub(super) fn due<'a>(
         let wanted = match present {
             // The leads have lost that revision.
             Some(it) if it > fleet.newest() => return None,
+            _ if let Some(pinned) = fleet.pins.get(cluster) => *pinned,
             _ if is_in_wave => fleet.target(),
             // Going back first could start old code on migrated data.
             Some(it) if it > fleet.stable && fleet.rollout.is_some() => {
@@ -112,7 +117,7 @@ pub(super) fn quota(waves: &[Wave], sites: usize) -> usize {
     sizes.max().unwrap_or(0)
 }
 
-/// The sites that the present wave has yet to update. Offline and blocked sites leave their places to others.
+/// The sites that the present wave has yet to update. Offline, blocked and pinned sites leave their places to others.
 fn entrants<'a>(kb: &'a KnowledgeBase, fleet: &'a FleetState, now_ms: u64) -> BTreeSet<&'a Name> {
     let Some(rollout) = fleet.rollout.as_ref().filter(|it| !it.is_paused) else {
         return BTreeSet::new();
@@ -124,6 +129,7 @@ fn entrants<'a>(kb: &'a KnowledgeBase, fleet: &'a FleetState, now_ms: u64) -> BT
     for (name, cluster) in fleets::matching(kb, &fleet.goal) {
         all += 1;
         match fleet.sites.get(name) {
+            _ if fleet.pins.contains_key(name) => {}
             Some(it) if it.revision == rollout.revision => {
                 updated += usize::from(it.refusal.is_none());
             }

@@ -90,7 +90,7 @@ pub fn preview(kb: &KnowledgeBase, name: &AppName, calls: Option<&Calls>) -> Opt
         }
         let services = changed_services(fleet)
             .into_iter()
-            .filter(|it| it.1)
+            .filter(|it| it.1 && fleet.settings().check.is_none())
             .map(|it| it.0);
         warnings.extend(services.filter_map(|it| blind_spot(fleet, it, calls?, &first_wave)));
     }
@@ -117,6 +117,6 @@ fn blind_spot(fleet: &FleetState, service: &Name, calls: &Calls, sites: &[Name])
         _ => "it has too few calls now",
     };
     Some(format!(
-        "the first wave would judge {service} on readiness alone: {reason}"
+        "the first wave would judge {service} on readiness alone: {reason}; spec.fleet.rollout.check can name a job that tests it"
     ))
 }

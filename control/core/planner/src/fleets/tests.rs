@@ -17,8 +17,10 @@ use crate::{
     world::World,
 };
 
+mod checks;
 mod evidence;
 mod renewals;
+mod sites;
 
 /// More than a new instance needs to start and to stay up.
 const REST_STEPS: usize = 5;

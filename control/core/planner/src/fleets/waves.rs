@@ -20,6 +20,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     SiteState, SiteView,
+    checks::{self, Control},
     judge::{Assessment, CallJudge, Subject, Trial, Verdict},
     judged_sites, members,
 };
@@ -210,9 +211,9 @@ impl Watch {
             .iter()
             .filter(is_own)
             .filter(|it| it.wave == Some(rollout.wave));
-        let old = sites
-            .iter()
-            .filter(|it| !is_own(it) && it.state == SiteState::Ready);
+        let old = sites.iter().filter(|it| {
+            !is_own(it) && it.state == SiteState::Ready && !fleet.pins.contains_key(it.cluster)
+        });
         let (exposed, spared): (Vec<_>, Vec<_>) =
             old.partition(|it| it.revision.is_some_and(|it| fleet.is_untried(it)));
         let may_grow = matches!(wave.sites, WaveSites::UpTo(Portion::Percent(_)))
@@ -244,12 +245,14 @@ impl Watch {
         let number = rollout.wave + 1;
         let (leaving, staying): (Vec<_>, Vec<_>) =
             sites.iter().partition(|it| it.state == SiteState::Leaving);
+        // A site that is pinned to the revision is on the user's own trial.
+        let is_judged = |it: &&SiteView<'_>| fleet.pins.get(it.cluster) != Some(&rollout.revision);
         let (updated, old): (Vec<_>, Vec<_>) = staying
             .into_iter()
+            .filter(is_judged)
             .partition(|it| it.revision == Some(rollout.revision));
-        if let Some(reason) = failure(fleet, &updated, &old).transpose() {
-            let step = reason.map(|it| Some(FleetStep::Condemn(format!("in wave {number}, {it}"))));
-            return (step, false);
+        if let Some(decision) = failure(fleet, number, &updated, &old) {
+            return (decision, false);
         }
         let (wave, earlier): (Vec<_>, Vec<_>) = updated
             .iter()
@@ -272,7 +275,7 @@ impl Watch {
         };
         let Assessment { verdict, is_thin } = match wave.is_empty() {
             true => Assessment {
-                verdict: empty_wave(&updated, &old),
+                verdict: empty_wave(fleet, &updated, &old),
                 is_thin: false,
             },
             false => self.judge.assess(&trial),
@@ -298,6 +301,7 @@ impl Watch {
             (Verdict::Unsure(reason), _) => (Err(reason), is_thin),
             (_, Err(reason)) => (Err(reason), wave.len() - ready.len() == 1),
             (Verdict::Pass(basis, text), Ok(true)) => {
+                let (basis, text) = checks::amend((basis, text), &ready);
                 let sites = (!ready.is_empty()).then(|| format!("; in {}", names(&ready)));
                 let step = advance(
                     fleet,
@@ -352,16 +356,20 @@ fn advance(
 }
 
 /// A wave without sites is skipped, unless that would finish a revision that no site has tried.
-fn empty_wave(updated: &[&SiteView<'_>], old: &[&SiteView<'_>]) -> Verdict {
-    let is_usable =
-        |it: &&SiteView<'_>| !matches!(it.state, SiteState::Offline | SiteState::Blocked(_));
-    if updated.is_empty() && old.is_empty() {
+fn empty_wave(fleet: &FleetState, updated: &[&SiteView<'_>], old: &[&SiteView<'_>]) -> Verdict {
+    let is_usable = |it: &&SiteView<'_>| {
+        !matches!(it.state, SiteState::Offline | SiteState::Blocked(_))
+            && !fleet.pins.contains_key(it.cluster)
+    };
+    if updated.is_empty() && old.is_empty() && fleet.pins.is_empty() {
         return Verdict::Unsure("no cluster matches spec.fleet.clusterSelector".to_owned());
     }
     if updated.is_empty() && !old.iter().any(is_usable) {
-        let blocked = old.iter().filter(|it| it.state != SiteState::Offline);
+        let blocked = old
+            .iter()
+            .filter(|it| matches!(it.state, SiteState::Blocked(_)));
         let reason = example(&Vec::from_iter(blocked.copied()));
-        let reason = format!("every site is offline or blocked; {reason}");
+        let reason = format!("every site is offline, blocked or pinned; {reason}");
         return Verdict::Unsure(reason.trim_end_matches("; ").to_owned());
     }
     Verdict::Pass(
@@ -374,17 +382,18 @@ fn was_ready(fleet: &FleetState, site: &SiteView<'_>) -> bool {
     fleet.sites.get(site.cluster).is_some_and(|it| it.was_ready)
 }
 
-/// The reason to condemn a revision that has broken too many sites. It holds instead if the old one is broken alike.
+/// Condemns a revision that has broken too many sites. It holds instead if the old one is broken alike.
 fn failure(
     fleet: &FleetState,
+    wave: u32,
     updated: &[&SiteView<'_>],
     old: &[&SiteView<'_>],
-) -> Result<Option<String>, String> {
+) -> Option<Decision> {
     let has_failed =
         |it: &&&SiteView<'_>| matches!(it.state, SiteState::Failed(_)) && was_ready(fleet, it);
     let failed = Vec::from_iter(updated.iter().filter(has_failed).copied());
     if failed.len() <= fleet.settings().tolerated_failures(updated.len() as u32) as usize {
-        return Ok(None);
+        return None;
     }
     let text = format!(
         "{} of {} updated sites failed ({}); {}",
@@ -393,17 +402,29 @@ fn failure(
         names(&failed),
         example(&failed)
     );
+    match checks::control(fleet, &failed, old) {
+        Control::Confirms => {}
+        Control::ShouldRun(site) => return Some(Ok(Some(FleetStep::Check(vec![site.clone()])))),
+        Control::Runs => return Some(Ok(None)),
+        Control::FailsToo(site) => {
+            return Some(Err(format!(
+                "{text}; but it fails on the old revision too, in {site}: apply the goal again to repeat it"
+            )));
+        }
+    }
     let online = old.iter().filter(|it| it.state != SiteState::Offline);
     let unready = online
         .clone()
         .filter(|it| matches!(it.state, SiteState::Waiting(_)));
     let (unready, online) = (unready.count(), online.count());
-    match unready > 0 && 2 * unready * updated.len() >= failed.len() * online {
-        true => Err(format!(
-            "{text}; but {unready} of {online} other sites are not ready either"
-        )),
-        false => Ok(Some(text)),
-    }
+    Some(
+        match unready > 0 && 2 * unready * updated.len() >= failed.len() * online {
+            true => Err(format!(
+                "{text}; but {unready} of {online} other sites are not ready either"
+            )),
+            false => Ok(Some(FleetStep::Condemn(format!("in wave {wave}, {text}")))),
+        },
+    )
 }
 
 /// True once the wave's sites are ready, as far as they can be expected to.

@@ -4,10 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use control_model::{
     facts::Figure,
+    goal::fleet::member_name,
     goal::{Application, Weights},
     name::{AppName, Name},
 };
-use control_state::{base::KnowledgeBase, command::Command, outcome::Refusal};
+use control_state::{
+    base::KnowledgeBase, command::Command, fleets::FleetStep, outcome::Refusal, query::fleets,
+};
 
 /// Each figure by its name, with its decimals in the unit that users write, that unit, and a limit in it.
 const FIGURES: [(&str, Figure, u32, &str, u64); 5] = [
@@ -41,6 +44,8 @@ pub struct Scenario {
     pub weights: Vec<Weight>,
     /// The applications that get `weights`: of `goals`, or of the Knowledge Base.
     pub weighted: BTreeSet<AppName>,
+    /// The goals of fleets, each with the revision that it gets. All sites take that at once.
+    pub fleets: Vec<(Application, u64)>,
 }
 
 /// A setting or a weight that cannot be read.
@@ -213,7 +218,27 @@ impl Scenario {
         let names = self.goals.iter().map(|it| &it.name).chain(others);
         let ordered = names.filter_map(|name| goals.get(name));
         commands.extend(ordered.map(|goal| Command::Apply(goal.clone().into())));
+        for (goal, revision) in &self.fleets {
+            let pins = kb.fleets().get(&goal.name).map(|it| &it.pins);
+            let sites = fleets::matching(kb, goal).map(|it| it.0);
+            let sites = sites.filter(|it| {
+                !kb.clusters().is_lost(it) && pins.is_none_or(|pins| !pins.contains_key(*it))
+            });
+            let step = FleetStep::Update(sites.map(|it| (it.clone(), *revision)).collect());
+            commands.push(Command::Apply(goal.clone().into()));
+            commands.push(Command::Fleet {
+                fleet: goal.name.clone(),
+                generation: None,
+                step,
+            });
+        }
         Ok(commands)
+    }
+
+    /// The members of the fleets.
+    pub(super) fn members<'a>(&'a self, kb: &'a KnowledgeBase) -> impl Iterator<Item = AppName> {
+        let goals = self.fleets.iter().map(|it| &it.0);
+        goals.flat_map(|goal| fleets::matching(kb, goal).map(|it| member_name(&goal.name, it.0)))
     }
 
     /// The applications with an instance in a cluster that is lost or gets another figure.

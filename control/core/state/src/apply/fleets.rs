@@ -18,6 +18,7 @@ use crate::{
     access::{invalid, short},
     applications::{AppState, ScaleCause},
     base::KnowledgeBase,
+    clusters::MAX_CLUSTERS,
     fleets::{FleetState, FleetStep, Site},
     outcome::{Applied, Outcome, Refusal},
     query::fleets::{self, Readiness},
@@ -126,6 +127,15 @@ pub(super) fn step(
             }
             clusters.clone()
         }
+        FleetStep::Check(sites) => {
+            sites.iter().for_each(|it| run_check(kb, name, it));
+            return Ok(Applied::Changed);
+        }
+        // The last attempt of a blocked site names a revision that it does not run.
+        FleetStep::Pin(site, None) if let Some(member) = fleets::member(kb, name, site) => {
+            let step = FleetStep::Pin(site.clone(), Some(fleets::revision_of(member)));
+            return kb.fleets.steer(&kb.meta, name, &step);
+        }
         FleetStep::ForgetDepartures => {
             kb.fleets.count_departures(&kb.meta, name, None);
             return Ok(Applied::Changed);
@@ -186,7 +196,8 @@ fn update_site(kb: &mut KnowledgeBase, name: &AppName, cluster: &Name, revision:
         _ => BTreeSet::new(),
     };
     excused.retain(|name| untried.is_none_or(|it| it.excused.contains(name)));
-    let is_ready = |it| fleets::readiness_without(kb, it, &excused, now_ms) == Readiness::Ready;
+    let is_ready =
+        |it| fleets::readiness_before_check(kb, it, &excused, now_ms) == Readiness::Ready;
     let mut site = Site {
         revision,
         wave: rollout.map(|it| it.wave),
@@ -196,9 +207,40 @@ fn update_site(kb: &mut KnowledgeBase, name: &AppName, cluster: &Name, revision:
         refusal: None,
         is_outdated: false,
         excused,
+        checked_ms: None,
     };
     site.refusal = put_member(kb, name, cluster, revision).err();
     kb.fleets.put_site(name, cluster, Some(site));
+}
+
+/// Gives a member's check its replicas, and a new run.
+fn run_check(kb: &mut KnowledgeBase, name: &AppName, cluster: &Name) {
+    let spec = fleets::member(kb, name, cluster).and_then(|member| {
+        let check = member.spec.member.as_ref()?.check.as_ref()?;
+        let revision = kb
+            .fleets
+            .get(name)?
+            .revisions
+            .get(&fleets::revision_of(member))?;
+        let mut spec = member.written().clone();
+        spec.services.get_mut(check)?.replicas = revision.goal.services.get(check)?.replicas;
+        Some((spec.name.service(check), spec))
+    });
+    let Some((check, spec)) = spec else {
+        return;
+    };
+    let started = restarts::restart(kb, &check)
+        .and_then(|_| services::change_application(kb, &spec, ScaleCause::Goal));
+    // Its failure speaks against the revision, and must not bring its own earlier version back.
+    kb.applications.end_trial(&check);
+    kb.recovery
+        .note_edit(&kb.meta, &kb.applications, &spec.name);
+    kb.fleets.note_check(
+        &kb.meta,
+        name,
+        cluster,
+        started.err().map(|it| it.to_string()),
+    );
 }
 
 /// The services of a member that are not ready, and that a revision leaves as they are.
@@ -216,10 +258,13 @@ fn broken_and_unchanged(
     let next = cluster.and_then(|it| expand(kb, &new.goal, it, revision).ok());
     let broken = member.spec.services.iter().filter(|(name, goal)| {
         let state = fleets::service_readiness(kb, member, name, kb.meta.log_time_ms());
+        // A check that still runs has not failed.
+        let is_open =
+            fleets::check_of(member) == Some(*name) && !matches!(state, Readiness::Failed(_));
         // A value may change it too.
         let next = next.as_ref().and_then(|it| it.services.get(*name));
         let has_same_texts = next.is_some_and(|it| it.has_texts_of(goal));
-        state != Readiness::Ready && !new.changes(old, name) && has_same_texts
+        state != Readiness::Ready && !is_open && !new.changes(old, name) && has_same_texts
     });
     broken.map(|it| it.0.clone()).collect()
 }
@@ -370,11 +415,18 @@ pub(super) fn set_values(
     cluster: &Name,
     changes: &BTreeMap<String, Option<String>>,
 ) -> Outcome {
-    let is_expected = kb.meta.supports(Feature::Renewals)
-        && (kb.clusters.stated().contains_key(cluster)
-            || kb.access.security().invitations.contains_key(cluster));
-    if !kb.clusters.contains_key(cluster) && !is_expected {
-        return Err(Refusal::UnknownCluster(cluster.clone()));
+    let known = kb.fleets.site_values();
+    match kb.clusters.contains_key(cluster) {
+        false if !kb.meta.supports(Feature::Renewals) => {
+            return Err(Refusal::UnknownCluster(cluster.clone()));
+        }
+        false if known.len() >= 2 * MAX_CLUSTERS && !known.contains_key(cluster) => {
+            return Err(Refusal::Exhausted {
+                what: "clusters with values".to_owned(),
+                size: 2 * MAX_CLUSTERS as u64,
+            });
+        }
+        _ => {}
     }
     kb.fleets.set_values(cluster, changes)
 }

@@ -98,6 +98,22 @@ impl FleetState {
         self.revisions.get(&self.target())
     }
 
+    /// The goal without the edits of a revision that was undone or rolled back.
+    #[must_use]
+    pub fn goal_in_force(&self) -> Arc<Application> {
+        let target = self.target_revision().map(|it| &it.goal);
+        let Some(target) = target.filter(|_| self.requested != self.target()) else {
+            return self.goal.clone();
+        };
+        let mut goal = Application::clone(target);
+        if let Some(own) = &mut goal.fleet {
+            let present = self.settings().clone();
+            (own.selector, own.waves) = (present.selector, present.waves);
+            own.max_failed = present.max_failed;
+        }
+        Arc::new(goal)
+    }
+
     /// True if a revision was replaced or undone before it finished.
     #[must_use]
     pub fn is_untried(&self, revision: u64) -> bool {
@@ -117,9 +133,11 @@ impl FleetState {
             hold: None,
         });
         self.revisions.insert(number, new);
-        let oldest = self.revisions.keys().find(|it| **it != self.stable);
-        if let Some(&oldest) = oldest.filter(|_| self.revisions.len() > HISTORY + 1) {
-            self.revisions.remove(&oldest);
+        let is_kept =
+            |it: &u64| *it == self.stable || self.pins.values().any(|pinned| pinned == it);
+        let others = Vec::from_iter(self.revisions.keys().copied().filter(|it| !is_kept(it)));
+        for oldest in &others[..others.len().saturating_sub(HISTORY)] {
+            self.revisions.remove(oldest);
         }
     }
 
@@ -234,6 +252,7 @@ impl Fleets {
                 sites: BTreeMap::new(),
                 generation: 1,
                 departed: None,
+                pins: BTreeMap::new(),
             };
             self.fleets.insert(goal.name.clone(), Arc::new(fleet));
             return Applied::Generation(1);

@@ -152,9 +152,54 @@ pub fn readiness(kb: &KnowledgeBase, member: &AppState, now_ms: u64) -> Readines
     readiness_without(kb, member, &BTreeSet::new(), now_ms)
 }
 
-/// The readiness of a member's services, except the `excused` ones.
+/// The readiness of a member's services and then of its check, except the `excused` ones.
 #[must_use]
 pub fn readiness_without(
+    kb: &KnowledgeBase,
+    member: &AppState,
+    excused: &BTreeSet<Name>,
+    now_ms: u64,
+) -> Readiness {
+    let services = readiness_before_check(kb, member, excused, now_ms);
+    let check = check_of(member).filter(|it| !excused.contains(*it));
+    worst(
+        [services]
+            .into_iter()
+            .chain(check.and_then(|_| check_state(kb, member, now_ms))),
+    )
+}
+
+#[must_use]
+pub fn check_of(member: &AppState) -> Option<&Name> {
+    member.spec.member.as_ref()?.check.as_ref()
+}
+
+/// True if a member has a check that has not begun.
+#[must_use]
+pub fn awaits_check(member: &AppState) -> bool {
+    check_of(member).is_some_and(|it| {
+        member
+            .spec
+            .services
+            .get(it)
+            .is_some_and(|it| it.replicas == 0)
+    })
+}
+
+#[must_use]
+pub fn check_state(kb: &KnowledgeBase, member: &AppState, now_ms: u64) -> Option<Readiness> {
+    Some(
+        match service_readiness(kb, member, check_of(member)?, now_ms) {
+            _ if awaits_check(member) => Readiness::Waiting("its check has yet to run".to_owned()),
+            Readiness::Failed(reason) => Readiness::Failed(format!("its check failed: {reason}")),
+            state => state,
+        },
+    )
+}
+
+/// The readiness of a member's services, except its check and the `excused` ones.
+#[must_use]
+pub fn readiness_before_check(
     kb: &KnowledgeBase,
     member: &AppState,
     excused: &BTreeSet<Name>,
@@ -170,7 +215,7 @@ pub fn readiness_without(
         .spec
         .services
         .keys()
-        .filter(|it| !excused.contains(*it));
+        .filter(|it| !excused.contains(*it) && check_of(member) != Some(*it));
     worst(services.map(|it| service_readiness(kb, member, it, now_ms)))
 }
 

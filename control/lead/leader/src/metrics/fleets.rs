@@ -42,7 +42,8 @@ impl FleetGauges {
         let gauges = base.fleets().iter().map(|(name, fleet)| {
             let outdated = fleets::matching(base, &fleet.goal).filter(|(site, _)| {
                 let revision = fleets::member(base, name, site).map(|it| fleets::revision_of(it));
-                !base.clusters().is_lost(site) && revision != Some(fleet.target())
+                let wanted = fleet.pins.get(*site).copied().unwrap_or(fleet.target());
+                !base.clusters().is_lost(site) && revision != Some(wanted)
             });
             (name.to_string(), state(fleet), outdated.count() as u64)
         });

@@ -1,11 +1,12 @@
 //! The route of `weft events`.
 
-use std::cmp::Reverse;
+use std::{cmp::Reverse, collections::BTreeSet};
 
 use axum::{Json, extract::State};
 use control_api::http::{
     EventQuery, List, MeshEvent, ObjectKind, ObjectRef, PageQuery, ReadQuery, SearchQuery,
 };
+use control_model::goal::fleet::member_name;
 use control_model::name::Name;
 use control_planner::events::{Event, FACTS_CHANGED, Kind};
 use control_state::{base::KnowledgeBase, clusters::Cluster};
@@ -27,13 +28,22 @@ pub(super) async fn events(
     let filter = params(filter)?;
     let Json(mut answer) = list(&lead, query, |_| Vec::new()).await?;
     let (log, now_ms) = (lead.events(), lead.clock.now_ms());
+    let members = lead
+        .replica
+        .read(|base| members_of(base, filter.workload.as_deref()?));
+    let is_of_member = |it: &Event| {
+        let members = members.as_ref();
+        members
+            .zip(it.object.rsplit_once('/'))
+            .is_some_and(|(all, (app, _))| all.contains(app))
+    };
     let matches = log.events().filter(|(version, it)| {
         is_visible(&scope, it)
             && filter.after < Some(*version)
             && filter
                 .workload
                 .as_ref()
-                .is_none_or(|name| is_within(it, name))
+                .is_none_or(|name| is_within(it, name) || is_of_member(it))
             && filter
                 .within_s
                 .is_none_or(|limit| now_ms.saturating_sub(it.last_ms) / 1_000 < limit)
@@ -50,6 +60,17 @@ pub(super) async fn events(
     answer.total = Some(count(matches.len()));
     answer.items = page.of(&matches).to_vec();
     Ok(Json(answer))
+}
+
+fn members_of(base: &KnowledgeBase, fleet: &str) -> Option<BTreeSet<String>> {
+    let fleet = base.fleets().get(&fleet.parse().ok()?)?;
+    Some(
+        fleet
+            .sites
+            .keys()
+            .map(|it| member_name(&fleet.goal.name, it).to_string())
+            .collect(),
+    )
 }
 
 /// Events have times of their own, so the clusters' losses are left out.

@@ -13,8 +13,8 @@ use control_model::{
     goal::Application,
     name::{AppName, Name},
 };
-use control_planner::{fleets, measured::Calls};
-use control_state::{base::KnowledgeBase, command::Command, fleets::FleetStep, outcome};
+use control_planner::{fleets, measured::Calls, whatif};
+use control_state::{base::KnowledgeBase, command::Command, fleets::{Fate, FleetStep}, outcome};
 use weft_lead_access::problem::Refusal;
 use weft_lead_clusters::fleet::fleet;
 use weft_lead_leader::Lead;
@@ -56,12 +56,25 @@ pub(super) async fn show(
 ) -> Answer<Fleet> {
     let name: AppName = parse_name("fleet", &format!("{namespace}/{name}"))?;
     let now_ms = lead.log_now_ms();
-    let find = |base: &KnowledgeBase, _| Some(fleet(base, base.fleets().get(&name)?, now_ms));
+    let find = |base: &KnowledgeBase, _| {
+        let state = base.fleets().get(&name)?;
+        Some((fleet(base, state, now_ms), state.clone()))
+    };
     let Json(found) = read(&lead, query, find).await?;
-    Ok(Json(found.ok_or(outcome::Refusal::UnknownFleet(name))?))
+    let (mut shown, state) = found.ok_or(outcome::Refusal::UnknownFleet(name))?;
+    // Goals are compared outside the replica's lock. Viewers get no values of theirs.
+    let mut finished: Option<&Application> = None;
+    for (shown, revision) in shown.revisions.iter_mut().zip(state.revisions.values()) {
+        let changes = finished.map(|it| whatif::diff(Some(it), &revision.goal));
+        shown.changes = changes.into_iter().flatten().map(|it| it.path).collect();
+        if revision.fate == Fate::Finished {
+            finished = Some(&revision.goal);
+        }
+    }
+    Ok(Json(shown))
 }
 
-/// Pauses, promotes or aborts a fleet's rollout, restarts the fleet or rolls it back, or confirms the removal of members.
+/// Pauses, promotes or aborts a fleet's rollout, restarts the fleet or rolls it back, pins or releases a site, or confirms the removal of members.
 #[utoipa::path(post, path = "/v1/fleets/{namespace}/{name}/rollout", operation_id = "steer_fleet",
     params(("namespace" = String, Path), ("name" = String, Path)),
     request_body = FleetRequest,
@@ -74,7 +87,14 @@ pub(super) async fn steer(
     body: JsonBody<FleetRequest>,
 ) -> Answer<Changed> {
     let request = json_body(body)?;
+    let site = || {
+        check_level(&lead, "a pinned site", Feature::Renewals.level())?;
+        let site = optional_name("site", request.site.as_deref())?;
+        site.ok_or_else(|| Refusal::field("site", "", "is missing: name a cluster of the fleet"))
+    };
     let step = match request.action {
+        FleetAction::Pin => FleetStep::Pin(site()?, request.revision),
+        FleetAction::Release => FleetStep::Release(site()?),
         FleetAction::Pause => FleetStep::Pause,
         FleetAction::Promote => FleetStep::Promote,
         FleetAction::Abort => FleetStep::Abort,
@@ -88,26 +108,32 @@ pub(super) async fn steer(
             }
         }
     };
-    for (field, value, action) in [
+    for (field, value, actions) in [
         (
             "revision",
             request.revision.map(|it| it.to_string()),
-            FleetAction::Rollback,
+            &[FleetAction::Rollback, FleetAction::Pin][..],
         ),
-        ("service", request.service.clone(), FleetAction::Restart),
+        (
+            "site",
+            request.site.clone(),
+            &[FleetAction::Pin, FleetAction::Release],
+        ),
+        ("service", request.service.clone(), &[FleetAction::Restart]),
         (
             "now",
             request.now.then(|| "true".to_owned()),
-            FleetAction::Restart,
+            &[FleetAction::Restart],
         ),
     ] {
-        if let Some(value) = value.filter(|_| request.action != action) {
-            let problem = format!("only a {action:?} takes it: leave it out").to_lowercase();
+        if let Some(value) = value.filter(|_| !actions.contains(&request.action)) {
+            let problem =
+                format!("{:?} does not take it: leave it out", request.action).to_lowercase();
             return Err(Refusal::field(field, &value, problem));
         }
     }
     let fleet = parse_name("fleet", &format!("{namespace}/{name}"))?;
-    if let FleetStep::RollBack(revision) = step
+    if let FleetStep::RollBack(revision) | FleetStep::Pin(_, revision @ Some(_)) = step
         && !scope.is_admin()
     {
         (lead.replica).read(|base| base.check_fleet_rollback(&fleet, revision))?;
@@ -125,7 +151,7 @@ pub(super) async fn steer(
     .await
 }
 
-/// Sets the values that fleets give a cluster's members. Those are updated at once, without waves.
+/// Sets the values that fleets give a cluster's members. Those are updated at once, without waves. The cluster need not have joined.
 #[utoipa::path(post, path = "/v1/clusters/{name}/values", params(("name" = String, Path)),
     request_body = ValuesRequest,
     responses((status = 200, body = ValuesResult), (status = 404, body = Problem)))]
@@ -140,10 +166,16 @@ pub(super) async fn set_values(
     let (request, cluster) = (key.request(format!("{values:?}").as_bytes()), name.clone());
     let Json(Changed { changed, index }) =
         change(&lead, &request, Command::SetValues { cluster, values }).await?;
-    let values = (lead.replica).read(|base| base.fleets().site_values().get(&name).cloned());
+    let (values, has_joined) = (lead.replica).read(|base| {
+        (
+            base.fleets().site_values().get(&name).cloned(),
+            base.clusters().contains_key(&name),
+        )
+    });
     Ok(Json(ValuesResult {
         changed,
         index,
+        has_not_joined: !has_joined,
         values: (*values.unwrap_or_default()).clone(),
     }))
 }

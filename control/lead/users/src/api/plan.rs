@@ -15,8 +15,10 @@ use control_api::http::{
     PlannedApplication, Problem, ReadQuery, Totals,
 };
 use control_model::{
+    goal::fleet::member_name,
     goal::{self, Application as Goal},
     name::{AppName, Name},
+    text::listed,
 };
 use control_planner::{
     measured::Calls,
@@ -81,7 +83,12 @@ pub(super) async fn plan(
         let base = lead.replica.read(KnowledgeBase::sketch);
         let defaults = changed_defaults(&base, &scenario.goals);
         let fleets = Vec::from_iter(scenario.goals.extract_if(.., |it| it.fleet.is_some()));
-        let fleets = planned_fleets(&base, &fleets, calls.as_ref())?;
+        let mut planned = planned_fleets(&base, &fleets, &scenario.goals, calls.as_ref())?;
+        let revisions = planned
+            .iter()
+            .map(|it| it.fleet.as_ref().map_or(0, |it| it.revision));
+        scenario.fleets = fleets.into_iter().zip(revisions).collect();
+        let clusters = Vec::from_iter(base.clusters().keys().cloned());
         if !scenario.weights.is_empty() && scenario.weighted.is_empty() {
             scenario.weighted = weighted_by_default(&base, &scope, &scenario.goals);
         }
@@ -95,12 +102,17 @@ pub(super) async fn plan(
             stop_comparing: after(90),
         };
         let losses = scratch_losses(&base, &scenario.goals);
-        let outcome = whatif::run(base, &scenario, &context).map_err(|refusals| {
+        let mut outcome = whatif::run(base, &scenario, &context).map_err(|refusals| {
             let refusals = refusals.into_iter().map(Refusal::from).collect();
             Refusal::all(refusals).expect("a what-if fails only with a refusal")
         })?;
-        let mut plan = show(outcome, &scenario.goals, index, limit);
-        plan.applications.extend(fleets);
+        let mut sums = [whatif::Totals::default(); 2];
+        for ((goal, _), it) in scenario.fleets.iter().zip(&mut planned) {
+            let own = take_members(&mut outcome, &goal.name, &clusters, it);
+            sums.iter_mut().zip(own).for_each(|(sum, it)| *sum += it);
+        }
+        let mut plan = show(outcome, (&scenario.goals, sums), index, limit);
+        plan.applications.extend(planned);
         let lack = missing(fresh);
         plan.lacks_measurements = lack.is_some();
         plan.warnings
@@ -115,27 +127,69 @@ pub(super) async fn plan(
     previews.run(job).await?.map(Json)
 }
 
-/// Fleets are not simulated: their sites and waves follow from their goals.
+/// Takes a fleet's members out of the outcome, and gives the fleet their totals and a warning about those that do not fit.
+fn take_members(
+    outcome: &mut Outcome,
+    fleet: &AppName,
+    clusters: &[Name],
+    planned: &mut PlannedApplication,
+) -> [whatif::Totals; 2] {
+    let ([mut before, mut after], mut misfits) = ([whatif::Totals::default(); 2], Vec::new());
+    for site in clusters {
+        let Some(member) = outcome.applications.remove(&member_name(fleet, site)) else {
+            continue;
+        };
+        before += member.before;
+        after += member.after;
+        let pending = member
+            .instances
+            .iter()
+            .find(|it| it.action == Action::Pending);
+        let pending = pending.map(|it| {
+            let reason = it
+                .refusals
+                .get(site)
+                .map_or_else(|| it.reason.clone(), |it| it.join(", "));
+            (&it.slot.service.service, reason)
+        });
+        let stuck = member.undone.iter().chain(&member.stalled).next();
+        let misfit = pending.or(stuck.map(|it| (it.0, it.1.clone())));
+        misfits.extend(
+            misfit.map(|(service, reason)| (site.as_str(), format!("{service}: {reason}"))),
+        );
+    }
+    if let Some((site, reason)) = misfits.first() {
+        let sites = listed(misfits.iter().map(|it| it.0));
+        (planned.warnings).push(format!(
+            "it would not run in these sites: {sites}; in {site}, {reason}"
+        ));
+    }
+    (planned.before, planned.after) = (totals(before), totals(after));
+    [before, after]
+}
+
+/// The sites and waves of fleets, beside the `others` of their file.
 fn planned_fleets(
     base: &KnowledgeBase,
     goals: &[Goal],
+    others: &[Goal],
     calls: Option<&Calls>,
 ) -> Result<Vec<PlannedApplication>, Refusal> {
     if goals.is_empty() {
         return Ok(Vec::new());
     }
     let (mut after, now_ms) = (base.clone(), base.meta().log_time_ms());
-    let commands = goals.iter().map(|it| Command::Apply(it.clone().into()));
-    let outcomes = applications::try_out(&mut after, commands.collect(), now_ms).into_iter();
+    let apply =
+        |all: &[Goal]| Vec::from_iter(all.iter().map(|it| Command::Apply(it.clone().into())));
+    // The what-if reports their refusals.
+    applications::try_out(&mut after, apply(others), now_ms);
+    let outcomes = applications::try_out(&mut after, apply(goals), now_ms).into_iter();
     let refusals = outcomes.filter_map(Result::err).map(Refusal::from);
     Refusal::all(refusals.collect()).map_or(Ok(()), Err)?;
     let planned = goals.iter().map(|goal| {
         let (fleet, warnings) = fleets::preview(&after, goal, calls);
-        let known = base.fleets().get(&goal.name);
-        let before = known.and_then(|it| match it.requested == it.target() {
-            true => Some(&*it.goal),
-            false => Some(&*it.revisions.get(&it.target())?.goal),
-        });
+        let before = base.fleets().get(&goal.name).map(|it| it.goal_in_force());
+        let before = before.as_deref();
         PlannedApplication {
             name: goal.name.to_string(),
             result: applications::result(base, goal),
@@ -236,9 +290,15 @@ fn changed_defaults(base: &KnowledgeBase, goals: &[Goal]) -> Vec<String> {
     goals.iter().filter_map(changes).flatten().collect()
 }
 
-fn show(outcome: Outcome, goals: &[Goal], index: u64, limit: Option<u32>) -> Plan {
+/// `sums` are the totals of the fleets, before and after.
+fn show(
+    outcome: Outcome,
+    (goals, sums): (&[Goal], [whatif::Totals; 2]),
+    index: u64,
+    limit: Option<u32>,
+) -> Plan {
     let mut warnings = warnings(&outcome);
-    let [mut before, mut after] = [whatif::Totals::default(); 2];
+    let [mut before, mut after] = sums;
     let mut room = Room {
         fields: MAX_ROWS,
         instances: MAX_ROWS,

@@ -8,6 +8,7 @@ use crate::{
     goal::{
         Constraints, Runtime, Service, Writers,
         document::{ServiceDoc, SpecDoc, Text},
+        fleet::has_placeholder,
     },
 };
 
@@ -26,8 +27,14 @@ impl Check {
         service: &mut Service,
     ) {
         let line = document.name.referenced.line();
+        let is_templated = |it: &Text| spec.fleet.is_some() && has_placeholder(&it.value);
         let target = match (&document.external_name, &document.addresses[..]) {
             (None, []) => return,
+            // A member tells a name from addresses once it has its values.
+            (Some(name), []) if is_templated(name) => Some(External::Name(name.value.clone())),
+            (None, all) if all.iter().any(is_templated) => Some(External::Name(
+                Vec::from_iter(all.iter().map(|it| &*it.value)).join(","),
+            )),
             (Some(name), []) => self.external_name(&format!("{path}.externalName"), name),
             (None, all) => Some(self.addresses(&format!("{path}.addresses"), all)),
             _ => {

@@ -14,10 +14,11 @@ use crate::{
             ClusterSelector, Fleet, MAX_FLEET_BYTES, MAX_WAVES, Pause, Wave, WaveSites,
             has_placeholder, substitute, values_problem,
         },
+        runtime::Restart,
         time,
     },
     label::{self, Class},
-    name::ServiceName,
+    name::{Name, ServiceName},
 };
 
 /// Thirty days.
@@ -66,10 +67,6 @@ impl Check {
         if let Some(problem) = values_problem(&document.values) {
             self.error("spec.fleet.values", line, problem);
         }
-        if spec.grants.iter().any(|it| it.to_namespace.is_some()) {
-            let message = "toNamespace would put the services of every site into every caller's table: link to the one member that you mean, or use toHostsOf";
-            self.error("spec.grants", line, message);
-        }
         for (i, document) in spec.services.iter().enumerate() {
             let name = document.name.value.parse().ok();
             let service = name.and_then(|it| application.services.get(&it));
@@ -79,7 +76,13 @@ impl Check {
             }
         }
         let max_failed = document.rollout.max_failed.as_ref();
+        let check = document
+            .rollout
+            .check
+            .as_ref()
+            .and_then(|it| self.fleet_check(it, application));
         application.fleet = Some(Box::new(Fleet {
+            check,
             selector: self.selector("spec.fleet", line, &document.cluster_selector),
             values: document.values.clone(),
             waves: self.waves(line, &document.rollout.waves),
@@ -92,6 +95,21 @@ impl Check {
             );
             self.error("spec", line, message);
         }
+    }
+
+    fn fleet_check(&mut self, text: &Text, application: &Application) -> Option<Name> {
+        const PATH: &str = "spec.fleet.rollout.check";
+        let name: Name = self.parse(PATH, text)?;
+        let problem = match application.services.get(&name) {
+            None => "is no service of this goal: add a job of that name to spec.services",
+            Some(it) if it.runtime.restart != Restart::Never => {
+                "must be able to fail: give it restart: never"
+            }
+            Some(it) if it.replicas == 0 => "would never run: give it a replica",
+            Some(_) => return Some(name),
+        };
+        self.error(PATH, text.referenced.line(), format!("{name} {problem}"));
+        None
     }
 
     fn selector(&mut self, parent: &str, line: u64, document: &SelectorDoc) -> ClusterSelector {
@@ -247,7 +265,7 @@ fn objections(service: &Service) -> Vec<(&'static str, String)> {
         (
             serde_json::to_string(&rest).is_ok_and(|it| has_placeholder(&it)),
             "",
-            "placeholders are replaced only in env, command, args and the content of files: remove the others",
+            "placeholders are replaced only in env, command, args, the content of files, externalName, addresses and backup.repository: remove the others",
         ),
     ];
     let refused = refused.into_iter().filter(|it| it.0);

@@ -81,9 +81,7 @@ impl Check {
 
     /// Docker's names may have underscores and capitals.
     pub(super) fn host_name(&mut self, path: &str, text: &Text) -> Option<String> {
-        let is_letter = |it: u8| it.is_ascii_alphanumeric() || b"-_".contains(&it);
-        let is_label = |it: &str| (1..=63).contains(&it.len()) && it.bytes().all(is_letter);
-        let is_name = text.value.len() <= 253 && text.value.split('.').all(is_label);
+        let is_name = crate::goal::external::is_host_name(&text.value);
         if !is_name {
             let message = format!(
                 "{:?} is not a valid host name: use letters, digits, - and _, at most 63 between dots",

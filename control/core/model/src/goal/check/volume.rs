@@ -168,23 +168,8 @@ impl Check {
             &document.repository.value,
             document.repository.referenced.line(),
         );
-        let place = repository
-            .strip_prefix("s3:")
-            .or(repository.strip_prefix('/'));
-        if place.is_none_or(|it| {
-            it.is_empty()
-                || it.starts_with("//")
-                || it.len() > MAX_PATH_BYTES
-                || it.contains(char::is_control)
-        }) {
-            self.error(&format!("{path}.repository"), line, format!("{repository:?} is no place for backups: write s3:https://HOST/BUCKET, or an absolute path"));
-        }
-        if ["s3:", "//"].iter().any(|start| {
-            ["localhost", "127.", "[::1]"]
-                .iter()
-                .any(|host| repository.contains(&format!("{start}{host}")))
-        }) {
-            self.error(&format!("{path}.repository"), line, format!("{repository:?} is on the loopback, which no other host reaches: use an address that all hosts reach"));
+        if let Some(problem) = crate::goal::backup::repository_problem(repository) {
+            self.error(&format!("{path}.repository"), line, problem);
         }
         if let Some(volume) = runtime.local_volumes().find(|it| it.host_path.is_some()) {
             self.error(&path, line, format!("would leave out volume {}, which has a hostPath: give the slot a volume of its own, or back the host up", volume.name));

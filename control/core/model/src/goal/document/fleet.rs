@@ -40,10 +40,14 @@ pub(in crate::goal) struct RolloutDoc {
     /// The waves in order; 5%, 15% and 50% when it is left out. The remaining sites form a last one.
     #[serde(default)]
     pub(in crate::goal) waves: Vec<WaveDoc>,
-    /// The updated sites that may fail before the revision is undone: `2`, `5%`; 10% when it is left out.
+    /// The updated sites that may fail before the revision is undone: `2`, `5%`; 10%, and at least one, when it is left out.
     #[serde(default)]
     #[schemars(with = "Option<String>")]
     pub(in crate::goal) max_failed: Option<Text>,
+    /// A job of this goal that runs in each site once a revision is ready there. Its failure counts against the revision.
+    #[serde(default)]
+    #[schemars(with = "Option<String>")]
+    pub(in crate::goal) check: Option<Text>,
 }
 
 /// One wave, with either `clusters` or `clusterSelector`.

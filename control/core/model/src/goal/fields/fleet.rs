@@ -14,6 +14,7 @@ impl View {
             values,
             waves,
             max_failed,
+            check,
         } = fleet;
         let values = (values.iter()).map(|(key, it)| (key, self.confidential(text(it))));
         let numbered = (1..).zip(waves).map(|(number, it)| (number, self.wave(it)));
@@ -23,6 +24,7 @@ impl View {
                 self.pick(list(waves, |it| self.wave(it)), map(numbered)),
             ),
             ("maxFailed", maybe(*max_failed, portion)),
+            ("check", maybe(check.as_ref(), text)),
         ];
         map([
             ("clusterSelector", self.selector(selector)),

@@ -137,3 +137,48 @@ fn fields_that_make_no_sense_in_every_site_are_refused_with_a_way_out() {
         assert!(error.contains(wanted), "{error}");
     }
 }
+
+#[test]
+fn a_sites_value_gives_its_outside_target_or_the_reason_against_it() {
+    for field in [
+        r#"externalName: "${values.a}""#,
+        r#"addresses: ["${values.a}"]"#,
+    ] {
+        let fleet = goal(&format!(
+            "fleet: {{ clusterSelector: {{}} }}, services: [{{ name: a, {field}, ports: [{{ name: raw, port: 9100 }}] }}]"
+        ));
+        let fleet = fleet.unwrap();
+        for (value, wanted) in [
+            ("Printer.lan", r#"Name("printer.lan")"#),
+            ("192.0.2.1, 192.0.2.2", "Addresses([192.0.2.1, 192.0.2.2])"),
+            ("169.254.0.7", "is a link-local address"),
+            ("192.0.2.1:9100", "neither a host name nor IP addresses"),
+        ] {
+            let member = fleet.member(
+                &name("bern"),
+                1,
+                &[("a".to_owned(), value.to_owned())].into(),
+            );
+            let found = member.map_or_else(
+                |it| it,
+                |it| format!("{:?}", it.services[&name("a")].runtime.external),
+            );
+            assert!(found.contains(wanted), "{found}");
+        }
+    }
+}
+
+#[test]
+fn a_check_must_be_a_job_that_can_fail() {
+    for (check, fields, wanted) in [
+        ("b", "", "is no service"),
+        ("a", "", "restart: never"),
+        ("a", ", restart: never, replicas: 0", "never run"),
+    ] {
+        let error = goal(&format!(
+            "fleet: {{ clusterSelector: {{}}, rollout: {{ check: {check} }} }}, services: [{{ name: a, command: [a]{fields} }}]"
+        ));
+        let error = format!("{:?}", error.unwrap_err());
+        assert!(error.contains(wanted), "{error}");
+    }
+}
