@@ -232,7 +232,13 @@ impl CallJudge {
         });
         let may_learn = |it: &Report<'_>| {
             let expected = it.after.calls * f64::from(MAX_SAMPLES) / f64::from(samples.max(1));
-            let is_open = it.after.calls < ENOUGH_CALLS || samples < WATCH_SAMPLES;
+            // Calls whose errors cannot be read show only their times, which takes fewer.
+            let enough = if it.is_opaque() {
+                USEFUL_CALLS
+            } else {
+                ENOUGH_CALLS
+            };
+            let is_open = it.after.calls < enough || samples < WATCH_SAMPLES;
             is_open && expected.max(it.before.calls) >= USEFUL_CALLS
         };
         let is_open = own.clone().any(may_learn)
@@ -427,6 +433,10 @@ impl<'a> Report<'a> {
         self.worst().finding
     }
 
+    fn is_opaque(&self) -> bool {
+        self.after.opaque > self.after.calls / 2.0
+    }
+
     fn figures(&self) -> String {
         let [failed, took] = [Metric::Failures, Metric::Time].map(|metric| {
             let [after, before, others] =
@@ -446,11 +456,11 @@ impl<'a> Report<'a> {
         let (subject, calls) = (self.subject, self.after.calls);
         Some(match self.finding() {
             _ if self.is_broken => format!("most calls {subject} fail, as they did before"),
+            _ if self.is_opaque() => {
+                format!("the errors of the calls {subject} cannot be read, as under TLS or gRPC")
+            }
             _ if calls < ENOUGH_CALLS => {
                 format!("there were {calls:.0} calls {subject}, and a verdict needs {ENOUGH_CALLS}")
-            }
-            _ if self.after.opaque > calls / 2.0 => {
-                format!("the errors of the calls {subject} cannot be read, as under TLS or gRPC")
             }
             Finding::Unknown => format!("there are no earlier calls {subject} to compare with"),
             Finding::Doubtful => format!("the calls prove nothing: {}", self.figures()),
