@@ -285,7 +285,7 @@ impl Story<'_> {
         let folder = self.data().join("backups");
         let rows = [
             "graz;192.168.77.1",
-            "bern;printer.bern.example",
+            "bern;192.168.77.2",
             "linz;127.0.0.1",
             "wien;192.168.77.4",
         ];
