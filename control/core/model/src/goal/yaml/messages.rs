@@ -20,11 +20,15 @@ pub(super) fn explain(text: &str, error: &serde_saphyr::Error) -> GoalError {
     let advice = advice(problem, written.as_deref().unwrap_or_default());
     // A long name must not displace the list of fields.
     let advice = match advice.rsplit_once("`, expected one of ") {
-        Some((name, list)) => format!("{}`, expected one of {list}", shortened(name, QUOTED)),
+        Some((start, list)) => match similar(start.rsplit('`').next().unwrap_or(start), list) {
+            Some(meant) => format!("{start}`: did you mean `{meant}`?"),
+            None => format!("{}`, expected one of {list}", shortened(start, QUOTED)),
+        },
         None => advice,
     };
     let advice = shortened(&advice, PROBLEM_BYTES);
     let message = match written.filter(|_| !problem.starts_with("missing")) {
+        Some(written) if advice.ends_with('?') => format!("{advice} It reads `{written}`"),
         Some(written) => format!("{advice}; it reads `{written}`"),
         None => advice.into_owned(),
     };
@@ -78,6 +82,34 @@ fn advice(problem: &str, written: &str) -> String {
     advice.to_owned()
 }
 
+/// The name in a list that is at most two edits from `typed`, or one if that is short.
+fn similar<'a>(typed: &str, list: &'a str) -> Option<&'a str> {
+    let most = if typed.len() > 5 { 2 } else { 1 };
+    let names = list.split(", ");
+    let names = names.filter(|it| it.len().abs_diff(typed.len()) <= most);
+    let (distance, name) = names.map(|it| (edit_distance(typed, it), it)).min()?;
+    (distance <= most && typed.len() > 2).then_some(name)
+}
+
+/// Counts inserted, removed, replaced and swapped bytes, and ignores case (optimal string alignment).
+fn edit_distance(a: &str, b: &str) -> usize {
+    let [a, b] = [a, b].map(|it| it.to_ascii_lowercase().into_bytes());
+    let mut rows = vec![Vec::from_iter(0..=b.len())];
+    for i in 0..a.len() {
+        let mut row = vec![i + 1];
+        for j in 0..b.len() {
+            let replaced = rows[i][j] + usize::from(a[i] != b[j]);
+            let mut least = replaced.min(rows[i][j + 1] + 1).min(row[j] + 1);
+            if i > 0 && j > 0 && (a[i], a[i - 1]) == (b[j - 1], b[j]) {
+                least = least.min(rows[i - 1][j - 1] + 1);
+            }
+            row.push(least);
+        }
+        rows.push(row);
+    }
+    rows[a.len()][b.len()]
+}
+
 /// The line at a location, or the part of a long line around it; `None` where it is empty.
 fn written(text: &str, location: Location) -> Option<String> {
     let index = usize::try_from(location.line()).ok()?.checked_sub(1)?;
@@ -108,4 +140,25 @@ fn field(text: &str, location: Location, problem: &str) -> Option<String> {
             false => step.path(),
         })
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_near_name_is_suggested() {
+        for (typed, meant) in [
+            ("comand", Some("command")),
+            ("iamge", Some("image")),
+            ("working_dir", Some("workingDir")),
+            ("ENV", Some("env")),
+            ("labels", None),
+            ("en", None),
+            ("", None),
+        ] {
+            let found = similar(typed, "image, command, env, workingDir");
+            assert_eq!(found, meant, "{typed}");
+        }
+    }
 }
