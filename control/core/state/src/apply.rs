@@ -159,6 +159,7 @@ fn apply_one(kb: &mut KnowledgeBase, command: &Command) -> Outcome {
             listing::report_volumes(kb, cluster, volumes)
         }
         Command::AbandonVolumes { cluster } => volumes::abandon_volumes(kb, cluster),
+        Command::KeepSlot { slot, cluster } => slots::keep(kb, slot, cluster),
         Command::MoveWithoutData { slot, to } => choice::move_without_data(kb, slot, to),
         Command::DeleteVolume {
             slot,

@@ -356,6 +356,11 @@ pub enum Command {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         copy: Option<CopyName>,
     },
+    /// Keeps a slot in the cluster that it is in, as if a user had moved it there.
+    KeepSlot {
+        slot: Slot,
+        cluster: Name,
+    },
     /// As [`Command::MoveWithoutData`], to one host.
     MoveToHost {
         slot: Slot,
@@ -544,6 +549,7 @@ impl Command {
             | Self::RestoreText(_)
             | Self::AbandonVolumes { .. }
             | Self::MoveWithoutData { .. }
+            | Self::KeepSlot { .. }
             | Self::DeleteVolume { .. }
             | Self::MoveToHost { .. }
             | Self::UseCopy { .. }

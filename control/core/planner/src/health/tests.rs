@@ -343,6 +343,23 @@ fn a_slot_that_fits_nowhere_names_each_obstacle() {
 }
 
 #[test]
+fn a_slot_is_kept_in_its_present_cluster_without_a_new_instance() {
+    let mut world = Mesh::of("").world;
+    world.run(15);
+    let slot = slot(SLOT);
+    let (epoch, home) = (world.live(&slot).0, world.live(&slot).1.cluster.clone());
+    let keep = |cluster| Command::KeepSlot {
+        slot: slot.clone(),
+        cluster,
+    };
+    world.one(keep(name("elsewhere"))).unwrap_err();
+    world.one(keep(home.clone())).unwrap();
+    world.settle();
+    assert!(has_arrived(&world.kb, &slot, &home, world.now_ms));
+    assert_eq!(world.live(&slot).0, epoch);
+}
+
+#[test]
 fn a_repeated_move_and_one_that_would_only_stop_the_slot_have_arrived() {
     for (fields, has_at_once) in [("", false), ("writers: one", true)] {
         let mut world = Mesh::of(fields).world;

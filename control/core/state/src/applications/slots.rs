@@ -156,6 +156,12 @@ impl Applications {
         }
     }
 
+    pub(crate) fn keep_by_hand(&mut self, slot: &Slot) {
+        if let Some(service) = self.services.get_mut(&slot.service).map(Arc::make_mut) {
+            service.by_hand.insert(slot.instance);
+        }
+    }
+
     /// Returns true if a user's migration has put the slot where it is.
     pub(crate) fn set_by_hand(&mut self, slot: &Slot, migration: &Migration) -> bool {
         let Some(service) = self.services.get_mut(&slot.service).map(Arc::make_mut) else {

@@ -332,6 +332,19 @@ pub(super) fn cancel_lossy_migration(kb: &mut KnowledgeBase, slot: &Slot) {
     }
 }
 
+pub(super) fn keep(kb: &mut KnowledgeBase, slot: &Slot, cluster: &Name) -> Outcome {
+    let is_there = (kb.bindings.live(slot)).is_some_and(|(_, it)| it.cluster == *cluster);
+    if !is_there || kb.bindings.migrating(slot).is_some() {
+        return Err(Refusal::WrongEvent {
+            slot: slot.clone(),
+            problem: format!("has just left {cluster}: try again"),
+        });
+    }
+    kb.applications.keep_by_hand(slot);
+    (kb.recovery).revise(&kb.meta, &kb.applications, &slot.service.app());
+    Ok(Applied::Changed)
+}
+
 /// Records whether a user chose the slot's new cluster. An in-place update leaves that unchanged.
 pub(super) fn note_hand(
     meta: &Meta,

@@ -157,6 +157,7 @@ impl Command {
             Self::AbandonVolumes { cluster } => {
                 format!("drain cluster {cluster}, abandoning its data")
             }
+            Self::KeepSlot { slot, cluster } => format!("keep {slot} in {cluster}"),
             Self::MoveWithoutData { slot, to } => {
                 format!("move {slot} to {to}, abandoning its data")
             }

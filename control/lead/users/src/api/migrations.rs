@@ -9,6 +9,7 @@ use axum::{
 use control_api::http::{Changed, List, Migration, MigrationRequest, Move, Problem, ReadQuery};
 use control_model::{
     copy::CopyName,
+    feature::Feature,
     host::NodePath,
     mover::TransferLimits,
     name::{Name, Slot},
@@ -200,6 +201,18 @@ pub(super) async fn migrate(
     let command = lead
         .replica
         .read(|base| plan::request_move(base, &slot, &to, now.max(base.meta().log_time_ms())))?;
+    let stays = lead.replica.read(|base| {
+        let live = base.bindings().live(&slot);
+        base.meta().supports(Feature::Renewals)
+            && live.is_some_and(|(_, it)| it.cluster == to && !it.has_ended())
+    });
+    if stays {
+        let done = lead.propose(vec![Command::KeepSlot { slot, cluster: to }]);
+        let done = done.await?;
+        done.outcomes.into_iter().try_for_each(|it| it.map(drop))?;
+        // Clients take a change for a migration, and wait for it.
+        return changed(Vec::new(), done.index);
+    }
     change(&lead, &request, command).await
 }
 
