@@ -1,4 +1,4 @@
-//! The conditions of services that are warnings or faults, and fleets that have stalled. The lead judges them.
+//! The conditions of services that are warnings or faults, and fleets that have stalled or wait for a user. The lead judges them.
 
 use control_api::{
     fleet::FleetPhase,
@@ -46,10 +46,12 @@ pub(super) fn check(mesh: &Inventory<'_>, found: &mut Findings) {
         });
     }
     for it in &mesh.view.fleets {
-        let stall = (it.phase == FleetPhase::Stalled).then_some(&it.message);
+        let waits = matches!(it.phase, FleetPhase::Stalled | FleetPhase::Paused);
+        let stall = waits.then_some(&it.message);
         let remedy = format!("weft rollout status {} shows its sites", it.name);
         for text in it.undone.iter().chain(stall) {
             found.warning(format!("fleet {}: {text}", it.name), &remedy);
+            found.about(ObjectKind::Fleet, &it.name);
         }
     }
     if found.is_empty() {

@@ -411,7 +411,7 @@ pub(super) async fn stored(
 ) -> Answer<StoredGoal> {
     let name = app_name(&path)?;
     let find = |base: &KnowledgeBase, _| {
-        let fleet = base.fleets().get(&name).map(|it| it.goal.clone());
+        let fleet = base.fleets().get(&name).map(|it| it.goal_in_force());
         (
             base.applications().get(&name).cloned(),
             fleet,
