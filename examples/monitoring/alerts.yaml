@@ -126,6 +126,13 @@ groups:
         annotations:
           summary: "The last revision of fleet {{ $labels.fleet }} was undone"
           description: Run weft rollout status for the reason. Apply a mended goal, or the earlier one.
+      - alert: WeftSitesOffline
+        expr: max(weft_lead_clusters{state="offline"} and on (lead) weft_lead_is_leader == 1) > 0
+        for: 1h
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $value }} site(s) of fleets are offline"
+          description: They keep what they run, and catch up when they return. Run weft get clusters, and check the lines of those that stay offline.
       - alert: WeftFleetLagging
         expr: max by (fleet) (weft_lead_fleet_outdated_sites) > 0
         for: 1d

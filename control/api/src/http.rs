@@ -254,6 +254,9 @@ pub struct PlacedSlot {
 pub struct Application {
     /// `namespace/application`.
     pub name: String,
+    /// The time since which its site is offline, if it is a fleet's member. The counts are then the last known ones.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub offline_since_ms: Option<u64>,
     /// The Compose project that it stands for.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub project: Option<String>,
@@ -284,6 +287,9 @@ pub struct Application {
 pub struct Service {
     /// `namespace/application/service`.
     pub name: String,
+    /// The time since which its site is offline, if it is of a fleet's member. The counts are then the last known ones.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub offline_since_ms: Option<u64>,
     /// Its number in IPv6 VIPs.
     pub number: u32,
     /// The desired number of instances.
@@ -353,7 +359,8 @@ pub struct Binding {
     pub node: String,
     /// `active`, `probing`, `draining` or `stopping`; in lists also `orphan`, for an instance that the leads have no binding for.
     pub state: String,
-    /// `starting`, `ready`, `not_ready`, `refused`, `stopped` or `completed`; `unknown` while its cluster is lost.
+    /// `starting`, `ready`, `not_ready`, `refused`, `stopped` or `completed`; `unknown` while its cluster is lost, and
+    /// `offline` for a fleet's member whose site is offline.
     pub phase: String,
     /// The exit code of a completed job.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -393,6 +400,9 @@ pub struct Cluster {
     pub state: String,
     /// The time at which it was lost.
     pub lost_since_ms: Option<u64>,
+    /// True for a lost site of a fleet on which nothing else depends. It keeps what it runs, and is shown as offline.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_offline: bool,
     /// The time at which draining began.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub drained_since_ms: Option<u64>,

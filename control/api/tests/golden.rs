@@ -375,6 +375,7 @@ fn join_and_renewal_messages_have_golden_files() {
 fn watch_events_have_golden_files() {
     let key = "shop/bookinfo".to_owned();
     let item = Application {
+        offline_since_ms: None,
         project: None,
         folder: None,
         completed: 0,

@@ -28,6 +28,7 @@ impl Rows for Cluster {
         let state = match (self.leaving_since_ms, self.drained_since_ms) {
             (Some(_), _) => format!("{}, leaving", self.state),
             (None, Some(_)) => format!("{}, drained", self.state),
+            (None, None) if self.is_offline => "offline".to_owned(),
             (None, None) => self.state.clone(),
         };
         vec![
@@ -35,13 +36,26 @@ impl Rows for Cluster {
             state,
             format!("{:?}", self.tier).to_lowercase(),
             self.region.clone(),
-            format!("{}/{}", self.ready, self.nodes),
+            match self.is_offline {
+                true => format!("?/{}", self.nodes),
+                false => format!("{}/{}", self.ready, self.nodes),
+            },
             self.bindings.to_string(),
             self.without_ipv4
                 .clone()
                 .unwrap_or_else(|| "yes".to_owned()),
             or_dash(self.certificate_ends_ms.map(moment)),
         ]
+    }
+
+    fn notes(&self) -> Vec<String> {
+        let since = self.lost_since_ms.filter(|_| self.is_offline).map(moment);
+        Vec::from_iter(since.map(|it| {
+            format!(
+                "{} is offline since {it} UTC; it keeps what it runs",
+                self.name
+            )
+        }))
     }
 
     const WIDE_HEADER: &'static [&'static str] = &[
@@ -136,7 +150,12 @@ impl Rows for Node {
         vec![
             format!("{}/{}", self.cluster, self.name),
             self.number.to_string(),
-            if self.ready { "yes" } else { "no" }.to_owned(),
+            match (self.is_offline, self.ready) {
+                (true, _) => "offline",
+                (false, true) => "yes",
+                (false, false) => "no",
+            }
+            .to_owned(),
             format!("{}m", self.cpu_milli),
             format!("{}Mi", self.memory_bytes >> 20),
             self.gpus.to_string(),

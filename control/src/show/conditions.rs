@@ -34,9 +34,9 @@ pub(super) fn status(condition: Option<&Condition>) -> String {
     or_dash(condition.map(|it| &it.code))
 }
 
-/// Puts a warning or a fault before the other notes, unless one of them has its cause.
+/// Puts a warning, a fault or the time since which it is offline before the other notes, unless one of them has its cause.
 pub(super) fn with_condition(mut notes: Vec<String>, condition: Option<&Condition>) -> Vec<String> {
-    match condition.filter(|it| it.severity >= Severity::Warning) {
+    match condition.filter(|it| it.severity >= Severity::Warning || it.code == "offline") {
         Some(it) if it.cause.is_empty() => notes.insert(0, it.message.clone()),
         Some(it) if notes.iter().all(|note| !note.contains(&it.cause)) => {
             notes.insert(0, format!("{}: {}", it.message, it.cause));

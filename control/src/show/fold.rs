@@ -48,6 +48,7 @@ impl Listed for Cluster {
 
     fn trouble(&self) -> Option<String> {
         let all = [
+            (self.is_offline, "offline"),
             (self.lost_since_ms.is_some(), "lost"),
             (self.leaving_since_ms.is_some(), "leaving"),
             (self.drained_since_ms.is_some(), "drained"),
@@ -69,7 +70,7 @@ impl Listed for Node {
         let is_cut = paths.any(|it| it.state == PathState::Unreachable && !it.is_peer_down);
         let state = self.row().pop()?;
         (!self.ready || is_cut || state != "active")
-            .then(|| format!("{} {state} {is_cut}", self.ready))
+            .then(|| format!("{} {} {state} {is_cut}", self.ready, self.is_offline))
     }
 }
 
@@ -276,7 +277,7 @@ pub(crate) fn folded_status((leads, clusters): &(Status, Vec<Cluster>)) -> Strin
 
 fn with_clusters(leads: &Status, clusters: &[Cluster], lines: Vec<String>) -> String {
     let mut text = status(leads);
-    if Folding::of(clusters).is_large_mesh() {
+    if Folding::of(clusters).is_large_mesh() || clusters.iter().any(|it| it.is_offline) {
         let ready = clusters.iter().filter(|it| it.state == "ready").count();
         text += &format!("\nclusters  {ready} of {} connected", clusters.len());
         text.extend(lines.iter().map(|it| format!("\n{:10}{it}", "")));

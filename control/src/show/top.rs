@@ -55,12 +55,16 @@ pub(crate) fn top(loads: &List<ServiceLoad>) -> String {
             .into_iter()
             .chain(unmeasured(load.responses).map(str::to_owned));
         let waiting = load.instances.iter().map(|it| u64::from(it.waiting)).sum();
-        let total = row(
+        let mut total = row(
             [load.service.clone(), "-".to_owned()],
             load.responses,
             waiting,
             status,
         );
+        if load.is_offline && load.responses.is_none() {
+            total[2..].fill("-".to_owned());
+            total[HEADER.len() - 1] = "offline".to_owned();
+        }
         [total]
             .into_iter()
             .chain(load.instances.iter().map(instance))

@@ -151,6 +151,9 @@ pub struct Traffic {
 pub struct ServiceLoad {
     /// `namespace/application/service`.
     pub service: String,
+    /// True if its site is offline, so that its figures are unknown; only in lists.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_offline: bool,
     /// The mean use of one instance, thousandths of a vCPU.
     pub cpu_milli: Option<u64>,
     /// The mean CPU use of one instance, percent of its request.

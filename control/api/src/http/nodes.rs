@@ -22,6 +22,9 @@ pub struct Node {
     pub number: u32,
     /// True if its NetManager is connected, its tunnel is up, and it applies the leads' tables.
     pub ready: bool,
+    /// True if its cluster is an offline site, so that the leads do not know whether it is ready.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_offline: bool,
     /// The reason why its kernel lacks its newest table.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub table_failure: Option<String>,

@@ -58,8 +58,11 @@ pub struct TierSummary {
     pub tier: Tier,
     /// All of its clusters.
     pub clusters: u32,
-    /// The lost ones.
+    /// The lost ones, without the offline ones.
     pub lost: u32,
+    /// The sites of fleets that are offline.
+    #[serde(default)]
+    pub offline: u32,
     /// Those that match the search and the selector.
     pub matching: u32,
 }
@@ -78,6 +81,9 @@ pub struct ClusterSummary {
     pub labels: BTreeMap<String, String>,
     /// Its state.
     pub state: ClusterHealth,
+    /// The time since which it is offline.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub offline_since_ms: Option<u64>,
     /// The number of reported nodes.
     pub nodes: u32,
     /// The number of ready nodes.
@@ -100,12 +106,13 @@ pub struct ClusterSummary {
     pub carbon_g_kwh: u64,
 }
 
-/// A cluster's state. A drained cluster that is lost counts as lost.
+/// A cluster's state. A drained cluster that is lost counts as lost. A fleet's silent site is offline, unless something else depends on it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum ClusterHealth {
     Ready,
     Lost,
+    Offline,
     Drained,
 }
 

@@ -20,6 +20,8 @@ pub struct Explanation {
     has_container_data: Option<bool>,
     /// The reason why it waits, or how it has completed.
     status: Option<String>,
+    /// The time since which the site of a fleet's member is offline; `status` then has its last known state.
+    offline_since_ms: Option<u64>,
     /// The decision that put it there, as it was made.
     decision: Option<Decision>,
     /// The current verdict by cluster: `eligible` with the parts of its score, or `refused` with the reasons.

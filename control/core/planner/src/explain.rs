@@ -8,7 +8,7 @@ use std::{
 use control_model::{
     catalogue::MessageCode,
     name::{AppName, Name, ServiceName, Slot},
-    placement::{Explanation, Reservation, Verdict},
+    placement::{Explanation, Rationale, Reservation, Verdict},
 };
 use control_state::{
     applications::Service,
@@ -16,7 +16,7 @@ use control_state::{
     eligibility::{PlacementState, Unfit, View, place_of, stay},
     pace::Hold,
     query::{
-        data,
+        data, offline,
         slots::{self, Activity},
     },
 };
@@ -124,6 +124,7 @@ fn explained(
             let bound = place_of(kb, &slot);
             let mut it = Explanation {
                 status: status(kb, &slot),
+                offline_since_ms: None,
                 stay: stay(kb, &slot).filter(|_| bound.is_some()),
                 has_container_data: (kb.bindings().live(&slot))
                     .is_some_and(|(_, it)| data::has_container_data(kb, &slot, it)),
@@ -204,6 +205,11 @@ fn explained(
             if completion.exit_code != Some(0) {
                 it.codes.push(MessageCode::JobFailed.name().to_owned());
             }
+        } else if let Some(since_ms) = offline::service_since_ms(kb, &it.slot.service) {
+            (it.offline_since_ms, it.status) =
+                (Some(since_ms), Some(offline::last_state(kb, &it.slot)));
+            it.rationale = it.rationale.as_ref().map(|_| Rationale::default());
+            it.codes.clear();
         }
         let wait = it.rationale.as_ref().and_then(|rationale| rationale.wait);
         if let Some(code) = wait.and_then(|wait| wait.cause.code())

@@ -11,6 +11,7 @@ mod grants;
 pub mod joins;
 pub mod namespaces;
 pub mod nodes;
+pub mod offline;
 pub mod relearning;
 pub mod reports;
 mod secrets;

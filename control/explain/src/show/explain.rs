@@ -13,7 +13,12 @@ use control_model::{
     text::listed,
 };
 
-use super::{footprint::amounts, refusals, table::age, units::counted};
+use super::{
+    footprint::amounts,
+    refusals,
+    table::age,
+    units::{counted, moment},
+};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Detail {
@@ -96,6 +101,16 @@ fn overview(answer: &Explained) -> Option<String> {
 
 /// The lines about one slot. Sub-items begin with two spaces.
 pub fn body(answer: &Explained, slot: &Explanation, detail: Detail) -> Vec<String> {
+    if let Some(since_ms) = slot.offline_since_ms {
+        let state = slot.status.as_deref().unwrap_or_default();
+        return vec![
+            format!(
+                "Its site is offline since {} UTC; {state}.",
+                moment(since_ms)
+            ),
+            "The site keeps what it runs, and catches up when it returns.".to_owned(),
+        ];
+    }
     let mut lines = Vec::from_iter(slot.status.clone());
     match (&slot.bound, &slot.rationale, answer.now_ms) {
         (Some(cluster), Some(it), Some(now_ms)) => {

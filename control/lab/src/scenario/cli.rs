@@ -184,7 +184,7 @@ fn instance(binding: &Value, killed: &BTreeSet<String>) -> Instance {
         node: field("node").to_owned(),
         state: match (field("state"), field("phase")) {
             _ if killed.contains(field("node")) => State::Down,
-            (_, "unknown") => State::Down,
+            (_, "unknown" | "offline") => State::Down,
             ("active", "ready") => State::Ready,
             _ => State::Unready,
         },

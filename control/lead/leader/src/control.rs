@@ -247,7 +247,7 @@ async fn declare_lost(lead: &Lead, lease_ms: u64) -> Option<()> {
     let lost = lost.into_iter().map(|(cluster, session)| {
         tracing::warn!(
             %cluster,
-            help = "its instances fail over; read its agent's log, and check the agent's connection to the leads",
+            help = "its instances fail over, except the members of fleets; read its agent's log, and check the agent's connection to the leads",
             "a cluster is lost: its lease expired without a heartbeat from its agent"
         );
         Command::Lost { cluster, session }

@@ -20,7 +20,9 @@ use std::{
 use control_model::report::Phase;
 use control_planner::health::Judge;
 use control_raft::{DiskReserve, GroupStatus};
-use control_state::{base::KnowledgeBase, bindings::SlotBindings, clusters::ClusterState};
+use control_state::{
+    base::KnowledgeBase, bindings::SlotBindings, clusters::ClusterState, query::offline,
+};
 use netmanager_api::metrics::Text;
 use tokio::time::timeout;
 use weft_identity::Credentials;
@@ -63,7 +65,7 @@ struct Census {
 
 impl Census {
     fn of(base: &KnowledgeBase) -> Self {
-        let states = ["ready", "lost"];
+        let states = ["ready", "lost", "offline"];
         let phases = [
             "pending",
             "starting",
@@ -80,9 +82,10 @@ impl Census {
             fleets: FleetGauges::of(base),
             paths: PathGauges::of(base),
         };
-        for cluster in base.clusters().values() {
+        for (name, cluster) in base.clusters().iter() {
             let state = match cluster.state {
                 ClusterState::Ready => "ready",
+                _ if offline::site_since_ms(base, name).is_some() => "offline",
                 ClusterState::Lost { .. } => "lost",
             };
             *census.clusters.entry(state).or_default() += 1;

@@ -37,11 +37,12 @@ use control_state::{
     },
     clusters::{self, ClusterState},
     marks::ObjectKey,
-    query::{backups, data, exposure, versions},
+    query::{backups, data, exposure, offline, versions},
     recovery,
     template::Template,
 };
 use serde::Serialize;
+use weft_explain::show::units::moment;
 
 /// A plain variant's name as JSON writes it.
 pub(crate) fn word<T: Serialize>(value: T) -> String {
@@ -145,6 +146,7 @@ pub(crate) fn application(base: &KnowledgeBase, name: &AppName, app: &AppState) 
     let counts = Readiness::sum(services.iter().map(|it| Readiness::of(base, it)));
     Application {
         name: name.to_string(),
+        offline_since_ms: offline_since_ms(base, app),
         project: app.spec.project.clone(),
         folder: base.applications().folders().get(name).cloned(),
         generation: app.generation,
@@ -158,6 +160,11 @@ pub(crate) fn application(base: &KnowledgeBase, name: &AppName, app: &AppState) 
             .flat_map(|it| [notes(base, it), updates(base, it)].concat())
             .collect(),
     }
+}
+
+pub(crate) fn offline_since_ms(base: &KnowledgeBase, app: &AppState) -> Option<u64> {
+    let mut services = app.spec.services.keys().map(|it| app.spec.name.service(it));
+    services.find_map(|it| offline::service_since_ms(base, &it))
 }
 
 /// A service's undone update, failed jobs, slots that wait for their data or image or were preempted, and broken links.
@@ -289,6 +296,7 @@ pub(crate) fn service(
     let ports = goal.map(|goal| goal.ports.as_slice()).unwrap_or_default();
     Service {
         name: name.to_string(),
+        offline_since_ms: offline::service_since_ms(base, name),
         number: service.number6,
         wanted,
         ready,
@@ -381,7 +389,11 @@ pub(crate) fn binding(
     life: &bindings::Binding,
 ) -> Binding {
     let is_unknown = base.clusters().is_lost(&life.cluster) && !life.has_ended();
-    let (phase, reason) = if is_unknown {
+    let offline_ms = is_unknown.then(|| offline::service_since_ms(base, &slot.service));
+    let (phase, reason) = if let Some(since_ms) = offline_ms.flatten() {
+        let (since, state) = (moment(since_ms), offline::last_state(base, slot));
+        ("offline".to_owned(), format!("since {since} UTC; {state}"))
+    } else if is_unknown {
         let lost = || format!("cluster {} is lost", life.cluster);
         (
             "unknown".to_owned(),
@@ -542,6 +554,7 @@ fn cluster(base: &KnowledgeBase, name: &Name, cluster: &clusters::Cluster) -> Cl
         name: name.to_string(),
         state: state.to_owned(),
         lost_since_ms,
+        is_offline: offline::site_since_ms(base, name).is_some(),
         drained_since_ms: cluster.drained_since_ms,
         leaving_since_ms: cluster.leaving_since_ms,
         certificate_ends_ms: cluster.certificate_ends_ms,
@@ -610,6 +623,7 @@ pub(crate) fn node(
         name: name.to_owned(),
         number: node.number,
         ready: is_ready(node) && table_failure.is_none(),
+        is_offline: offline::site_since_ms(base, cluster).is_some(),
         table_failure,
         checks_callers: host.checks_callers,
         lacks_ipv4: node.blocks4.is_empty()

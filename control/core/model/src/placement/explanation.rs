@@ -24,6 +24,9 @@ pub struct Explanation {
     /// The reason why it waits for its data or its update, or how it has completed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub status: Option<String>,
+    /// The log time since which the site of a fleet's member is offline; `status` then has its last known state.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub offline_since_ms: Option<u64>,
     /// The decision that put it there, as it was made.
     pub decision: Option<Decision>,
     /// The current verdict on each cluster.

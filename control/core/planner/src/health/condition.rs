@@ -32,6 +32,8 @@ pub enum Code {
     OnTrial,
     Outdated,
     Moving,
+    /// A fleet's member whose site is silent.
+    Offline,
     NotReady,
     /// Not ready, because its cluster is lost.
     ClusterLost,
@@ -64,6 +66,7 @@ impl Code {
             Self::OnTrial => "on_trial",
             Self::Outdated => "outdated",
             Self::Moving => "moving",
+            Self::Offline => "offline",
             Self::NotReady | Self::ClusterLost | Self::Refused | Self::Stopped => "not_ready",
             Self::CrashLoop => "crash_loop",
             Self::Restarts => "restarts",

@@ -7,7 +7,7 @@ use control_model::{
 use control_state::{
     applications::{AppState, CANARY_MS},
     bindings::Binding,
-    query::{copies, data, nodes},
+    query::{copies, data, nodes, offline},
 };
 
 use super::{
@@ -60,6 +60,19 @@ impl Judge<'_> {
             kb.bindings().live(&slot).map(|(_, it)| it),
             kb.applications().completion(&slot),
         );
+        if let Some(since_ms) =
+            offline::service_since_ms(kb, &slot.service).filter(|_| end.is_none())
+        {
+            let cause = offline::last_state(kb, &slot);
+            let condition =
+                Condition::new(Code::Offline, Severity::Progressing, Some(since_ms), &cause);
+            return SlotHealth {
+                slot,
+                condition,
+                wait,
+                trial: None,
+            };
+        }
         let running = live.filter(|_| end.is_none());
         let crashes = running.and_then(|it| self.crashes(&slot, it));
         let has_crashed = crashes

@@ -11,7 +11,7 @@ use control_state::{
     base::KnowledgeBase,
     bindings::{Binding, migration::State},
     pace::Pace,
-    query::data,
+    query::{data, offline},
 };
 
 use super::{Code, Severity};
@@ -96,6 +96,10 @@ fn of_slot(
     if let Some(completion) = kb.applications().completion(slot) {
         let has_failed = completion.exit_code != Some(0);
         return has_failed.then(|| stuck(Code::FailedJob, completion.to_string()));
+    }
+    if offline::service_since_ms(kb, &slot.service).is_some() {
+        let reason = format!("its site is offline; {}", offline::last_state(kb, slot));
+        return Some(wait(Code::Offline).because(reason));
     }
     if let Some(live) = live.filter(|it| kb.clusters().is_lost(&it.cluster)) {
         let until_ms = plan::tolerated_until_ms(kb, &slot.service, &live.cluster, now_ms);

@@ -15,7 +15,7 @@ use control_state::{
     base::KnowledgeBase,
     bindings::{Binding, migration::Reason},
     eligibility::View,
-    query::data,
+    query::{data, offline},
 };
 
 use super::{Context, FieldChange, diff};
@@ -191,7 +191,10 @@ impl Comparison<'_> {
             }
             let [old, new] = [self.before.0, after].map(|kb| kb.applications().get(app));
             let goal = self.goals.get(app);
-            let failed = new.and_then(|it| it.failed.as_ref().filter(|_| goal.is_some()));
+            // A fleet's member gets its goal from the fleet.
+            let revisions = [old, new].map(|it| Some(it?.spec.member.as_ref()?.revision));
+            let has_goal = goal.is_some() || revisions[0] != revisions[1];
+            let failed = new.and_then(|it| it.failed.as_ref().filter(|_| has_goal));
             let result = AppOutcome {
                 is_new: old.is_none(),
                 is_changed: goal.is_some()
@@ -202,7 +205,7 @@ impl Comparison<'_> {
                 before: totals(self.before.0, &views[0], app),
                 after: totals(after, &views[1], app),
                 undone: failed.map(|it| it.reasons.clone()).unwrap_or_default(),
-                stalled: match goal.is_some() && is_at_rest {
+                stalled: match has_goal && is_at_rest {
                     true => self.stalled(&views[1], &slots),
                     false => BTreeMap::new(),
                 },
@@ -364,9 +367,12 @@ fn placed<'a>(kb: &'a KnowledgeBase, slot: &Slot) -> Option<(u64, &'a Binding)> 
     kb.bindings().live(slot).filter(|(_, it)| !it.has_ended())
 }
 
-/// The slot's [`placed`] instance, unless its cluster is lost or its pod is unschedulable.
+/// The slot's [`placed`] instance, unless its cluster is lost or its pod is unschedulable. An offline site keeps its instances.
 fn running<'a>(kb: &'a KnowledgeBase, slot: &Slot) -> Option<(u64, &'a Binding)> {
-    placed(kb, slot).filter(|(_, it)| !kb.clusters().is_lost(&it.cluster) && it.node_wait.is_none())
+    let is_offline = || offline::service_since_ms(kb, &slot.service).is_some();
+    placed(kb, slot).filter(|(_, it)| {
+        (!kb.clusters().is_lost(&it.cluster) || is_offline()) && it.node_wait.is_none()
+    })
 }
 
 fn totals(kb: &KnowledgeBase, view: &View<'_>, app: &AppName) -> Totals {

@@ -360,6 +360,12 @@ pub fn data_wait(kb: &KnowledgeBase, slot: &Slot) -> Option<String> {
     let is_unbound = kb.bindings.live(slot).is_none() && kb.bindings.migrating(slot).is_none();
     let (state, which) = match kb.clusters.get(cluster) {
         None => ("waits for", ", which has left the mesh"),
+        // A member cannot start elsewhere, with its data or without.
+        Some(_)
+            if kb.clusters.is_lost(cluster) && kb.applications.site_of(&slot.service).is_some() =>
+        {
+            return None;
+        }
         Some(_) if kb.clusters.is_lost(cluster) => ("waits for", ", which is lost"),
         Some(it) if it.drained_since_ms.is_some() => ("stays with", ", which is drained"),
         Some(_) => match node_data_wait(kb, slot) {

@@ -53,7 +53,13 @@ pub(super) fn check(mesh: &Inventory<'_>, found: &mut Findings) {
             true => (Verdict::Warning, format!("{} (drained)", cluster.name)),
             false => (Verdict::Fault, cluster.name.clone()),
         };
-        if let Some(since_ms) = cluster.lost_since_ms {
+        if let Some(since_ms) = cluster.lost_since_ms.filter(|_| cluster.is_offline) {
+            found.warning(
+                format!("site {name} is offline since {} UTC; it keeps what it runs", moment(since_ms)),
+                "it catches up by itself when it returns; if that takes too long, check its line and its power",
+            );
+            found.about(ObjectKind::Cluster, &cluster.name);
+        } else if let Some(since_ms) = cluster.lost_since_ms {
             found.add(
                 verdict,
                 format!("cluster {name} is lost since {} UTC", moment(since_ms)),

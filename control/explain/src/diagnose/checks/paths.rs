@@ -219,7 +219,12 @@ fn unmeasured(mesh: &Inventory<'_>, routes: &Routes<'_>, found: &mut Findings) {
     for node in &mesh.live {
         *live.entry(&node.cluster).or_default() += 1;
     }
-    let all = mesh.clusters.iter().map(|it| it.name.as_str());
+    // An offline site has its one finding.
+    let all = mesh
+        .clusters
+        .iter()
+        .filter(|it| !it.is_offline)
+        .map(|it| it.name.as_str());
     let idle: BTreeSet<_> = all.filter(|it| !live.contains_key(it)).collect();
     if !idle.is_empty() {
         let idle = names(&Vec::from_iter(idle));

@@ -34,7 +34,7 @@ families! {
     STREAMS: "weft_lead_agent_streams" "gauge" []
         "Agents currently connected to this lead.";
     CLUSTERS: "weft_lead_clusters" "gauge" ["state"]
-        "Clusters in the mesh, by state: ready, or lost after the agent's lease expired.";
+        "Clusters in the mesh, by state: ready, lost after the agent's lease expired, or offline if that is a fleet's site on which nothing else depends.";
     INSTANCES: "weft_lead_instances" "gauge" ["state"]
         "Service instances in the mesh, by state; `pending` instances are not yet scheduled to a cluster.";
     SERVICES: "weft_lead_services" "gauge" ["condition", "severity"]

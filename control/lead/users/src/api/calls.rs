@@ -225,6 +225,13 @@ fn opening(
         });
     };
     let cluster = binding.cluster.to_string();
+    if let Some(since_ms) = control_state::query::offline::service_since_ms(base, &slot.service) {
+        let since = weft_explain::show::units::moment(since_ms);
+        return Err(Refusal::no_instance(
+            format!("{slot} is in site {cluster}, which is offline since {since} UTC"),
+            "the site keeps what it runs: try again when it returns",
+        ));
+    }
     if base.clusters().is_lost(&binding.cluster) {
         return Err(Refusal::no_instance(
             format!("{slot} is in cluster {cluster}, which is lost: its instances are unreachable"),

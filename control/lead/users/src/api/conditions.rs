@@ -11,7 +11,7 @@ use control_planner::{
     health::{Code, Condition, Judge, ServiceHealth, Severity},
     measured::Degradation,
 };
-use weft_explain::show::units::span;
+use weft_explain::show::units::{moment, span};
 
 use super::{Answer, Freshness, Read, Users, measured::from_leader, params, scope::Scope};
 
@@ -157,7 +157,7 @@ fn show(
 fn subject(service: &ServiceHealth, instance: Option<u32>, condition: &Condition) -> String {
     let is_own = !matches!(
         condition.code,
-        Code::Pending | Code::ClusterLost | Code::RolledBack
+        Code::Pending | Code::Offline | Code::ClusterLost | Code::RolledBack
     );
     match instance.filter(|_| is_own) {
         Some(number) => service.name.slot(number).to_string(),
@@ -178,6 +178,10 @@ fn predicate(service: &ServiceHealth, condition: &Condition, now_ms: u64) -> Str
         Code::Pending => return format!("is pending {counts}"),
         Code::NotReady | Code::ClusterLost | Code::Refused | Code::Stopped => {
             return format!("is not ready {counts}");
+        }
+        Code::Offline => {
+            let since = moment(condition.since_ms.unwrap_or(now_ms));
+            return format!("is offline since {since} UTC");
         }
         Code::CrashLoop => return format!("keeps crashing ({restarts})"),
         Code::Restarts => return format!("runs after {restarts}"),

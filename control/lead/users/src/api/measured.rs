@@ -21,7 +21,7 @@ use control_planner::{
     autoscale::Status,
     measured::{InstanceCalls, STEP_MS, WINDOW_MS},
 };
-use control_state::{applications::AppState, base::KnowledgeBase};
+use control_state::{applications::AppState, base::KnowledgeBase, query::offline};
 use tokio::time::timeout;
 use weft_lead_leader::{Live, ask::AskError};
 
@@ -285,7 +285,17 @@ pub(super) async fn loads(
     scope: Scope,
     query: Read,
 ) -> Answer<List<ServiceLoad>> {
-    list_live(users, (scope, query), service_loads).await
+    let lead = users.lead.clone();
+    let mut loads = list_live(users, (scope, query), service_loads).await?;
+    lead.replica.read(|base| {
+        for load in &mut loads.items {
+            let name = load.service.parse().ok();
+            load.is_offline = name
+                .and_then(|it| offline::service_since_ms(base, &it))
+                .is_some();
+        }
+    });
+    Ok(loads)
 }
 
 fn service_loads(goals: &[Arc<AppState>], live: &Live) -> Vec<ServiceLoad> {
@@ -315,6 +325,7 @@ pub(super) fn service_load(name: &ServiceName, goal: &goal::Service, live: &Live
     });
     ServiceLoad {
         service: name.to_string(),
+        is_offline: false,
         usage: usage.collect(),
         cpu_requested_milli: goal.requests.cpu.as_milli(),
         memory_requested_bytes: goal.requests.memory.get(),

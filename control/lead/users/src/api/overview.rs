@@ -9,7 +9,7 @@ use control_api::http::{
 };
 use control_model::{goal::Tier, name::Name, report::PathState};
 use control_planner::health::Readiness;
-use control_state::{base::KnowledgeBase, clusters::Cluster};
+use control_state::{base::KnowledgeBase, clusters::Cluster, query::offline};
 use weft_explain::select::Selector;
 use weft_lead_access::problem::Refusal;
 
@@ -108,7 +108,10 @@ fn tier<'a>(
             .iter()
             .filter(|(_, it)| it.facts.tier == tier),
     );
-    all.sort_by_cached_key(|(name, _)| !base.clusters().is_lost(name));
+    let is_offline = |name: &Name| offline::site_since_ms(base, name).is_some();
+    all.sort_by_cached_key(|(name, _)| (!base.clusters().is_lost(name), is_offline(name)));
+    let silent = all.partition_point(|(name, _)| base.clusters().is_lost(name));
+    let lost = all[..silent].partition_point(|(name, _)| !is_offline(name));
     let matching = all
         .iter()
         .filter(|(name, it)| selector.matches(&it.facts.labels) && matches(page, name, it));
@@ -116,7 +119,8 @@ fn tier<'a>(
     let summary = TierSummary {
         tier,
         clusters: count(all.len()),
-        lost: count(all.partition_point(|(name, _)| base.clusters().is_lost(name))),
+        lost: count(lost),
+        offline: count(silent - lost),
         matching: count(matching.len()),
     };
     let names = all.iter().map(|(name, _)| *name);
@@ -134,16 +138,19 @@ fn matches(page: &Page, name: &Name, cluster: &Cluster) -> bool {
 pub(super) fn summary(base: &KnowledgeBase, name: &Name) -> Option<ClusterSummary> {
     let (cluster, requested) = (base.clusters().get(name)?, base.requested_in(name));
     let ready = || cluster.nodes.values().filter(|it| show::is_ready(it));
+    let offline_since_ms = offline::site_since_ms(base, name);
     Some(ClusterSummary {
         name: name.to_string(),
         tier: cluster.facts.tier,
         region: cluster.facts.region.clone(),
         labels: cluster.facts.labels.clone(),
         state: match cluster.drained_since_ms.or(cluster.leaving_since_ms) {
+            _ if offline_since_ms.is_some() => ClusterHealth::Offline,
             _ if base.clusters().is_lost(name) => ClusterHealth::Lost,
             Some(_) => ClusterHealth::Drained,
             None => ClusterHealth::Ready,
         },
+        offline_since_ms,
         nodes: count(cluster.nodes.len()),
         ready_nodes: count(ready().count()),
         instances: base.bound_to(name),

@@ -16,6 +16,7 @@ use control_state::{
     base::KnowledgeBase,
     clusters::{Node, NodeRef},
     paths::{PathCensus, link_paths},
+    query::offline,
 };
 
 /// The reason and the way out for a peer that is down.
@@ -75,7 +76,7 @@ pub(crate) fn are_between_nats(base: &KnowledgeBase, from: &Name, to: &Name) -> 
     verdicts.min() == Some(true)
 }
 
-/// A node's own report of each peer, by name. The last report of a node that is not ready proves nothing.
+/// A node's own report of each peer, by name. The last report of a node that is not ready proves nothing, and an offline site needs no path.
 pub(super) fn of_node(base: &KnowledgeBase, cluster: &Name, node: &Node) -> Vec<NodePath> {
     let report = &node.report;
     if !report.ready {
@@ -86,6 +87,9 @@ pub(super) fn of_node(base: &KnowledgeBase, cluster: &Name, node: &Node) -> Vec<
         let path = report.paths.get(&number);
         let cause = path.map(|it| it.cause);
         let is_peer_down = state == PathState::Unreachable && !peer.is_ready();
+        if is_peer_down && offline::site_since_ms(base, peer.cluster).is_some() {
+            return None;
+        }
         let words = match is_peer_down {
             true => Some(PEER_DOWN),
             false => report.explain_path(number),

@@ -115,3 +115,22 @@ fn no_selector_hides_an_application_without_any_instance() {
     let report = run(&snapshot, Some(&"number=700".parse().unwrap()));
     assert_eq!(report.count(Verdict::Fault), 1);
 }
+
+#[test]
+fn an_offline_site_is_one_warning() {
+    let mut mesh = Mesh::new(&["cloud/n", "fog/n", "shop/n"]);
+    (mesh.clusters[2].lost_since_ms, mesh.clusters[2].is_offline) = (Some(NOW), true);
+    let report = run(&mesh.snapshot(), None);
+    let mut findings = report
+        .findings
+        .iter()
+        .filter(|it| it.text().contains("shop"));
+    let (finding, more) = (findings.next().unwrap(), findings.next());
+    assert_eq!((finding.verdict, more), (Verdict::Warning, None));
+    assert!(
+        finding
+            .message
+            .contains("offline since 2027-01-15 08:00:00")
+    );
+    assert_eq!(report.count(Verdict::Fault), 0);
+}
