@@ -107,6 +107,23 @@ pub struct Goal {
     pub version: String,
     /// The goal file; `None` once the object is being deleted.
     pub document: Option<String>,
+    /// `None` from an agent that does not read them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub annotations: Option<RolloutAnnotations>,
+}
+
+/// The annotation that ends a wave of a fleet: `REVISION/WAVE`, or `REVISION/WAVE/force`.
+pub const PROMOTE: &str = "weft.dev/promote";
+/// The annotation that undoes a fleet's revision while it rolls out: `REVISION`.
+pub const ABORT: &str = "weft.dev/abort";
+
+/// The values of [`PROMOTE`] and [`ABORT`], as written.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RolloutAnnotations {
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub promote: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub abort: Option<String>,
 }
 
 /// The state of each MeshApplication.

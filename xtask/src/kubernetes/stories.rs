@@ -17,6 +17,7 @@ pub(super) mod external;
 mod failed_install;
 mod faults;
 pub(super) mod fleet;
+mod fleet_sites;
 mod foreign;
 mod goals;
 mod host;
@@ -80,6 +81,7 @@ pub(super) const NAMED: &[(&str, Story)] = &[
     ("policies", policies::show),
     ("ingress", ingress::show),
     ("jobs", jobs::show),
+    ("fleet-sites", fleet_sites::show),
     ("pending-claim", claims::pending),
     ("cut-off", standby::cut_off),
     ("console", console::show),

@@ -94,6 +94,23 @@ pub enum Declaration {
     Elected(i64),
     /// Sets or removes the NetworkPolicies of a service's instances in the cluster. It needs [`Feature::PodPolicies`].
     Ingress(ServiceName, Option<Ingress>),
+    /// Steers the rollout of a fleet that the cluster keeps. It needs [`Feature::Renewals`].
+    Steer(AppName, Steering),
+}
+
+/// A step that names its point in a rollout, and does nothing at any other. So it may be repeated.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Steering {
+    /// Ends a wave, counted from 0. Unless it is forced, the wave must have passed, and not be held.
+    Promote {
+        revision: u64,
+        wave: u32,
+        is_forced: bool,
+    },
+    Abort {
+        revision: u64,
+    },
 }
 
 impl Declaration {
@@ -107,6 +124,10 @@ impl Declaration {
             Self::Delete(application) => format!("delete {application}"),
             Self::Release(application) => format!("release {application}"),
             Self::Ingress(service, _) => format!("isolate {service}"),
+            Self::Steer(fleet, Steering::Promote { .. }) => {
+                format!("promote the rollout of {fleet}")
+            }
+            Self::Steer(fleet, Steering::Abort { .. }) => format!("abort the rollout of {fleet}"),
             Self::Notices(_) => "report findings".to_owned(),
             Self::Elected(_) => "elect an agent".to_owned(),
         }

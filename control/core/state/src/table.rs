@@ -133,7 +133,7 @@ fn callable<'a>(
 ) -> BTreeMap<ServiceName, Access<'a>> {
     let mut callable: BTreeMap<ServiceName, Access<'a>> = BTreeMap::new();
     let hosts = Grantee::HostsOf(cluster.clone());
-    for service in index.granted(kb, |grantee| *grantee == hosts) {
+    for service in index.granted(kb, &hosts, |it| it == cluster) {
         callable.entry(service).or_default().hosts = true;
     }
     for service in index.published_in(cluster) {
@@ -160,7 +160,7 @@ fn callable<'a>(
     }
     for namespace in namespaces {
         let all = Grantee::Namespace(namespace.clone());
-        for service in index.granted(kb, |grantee| *grantee == all) {
+        for service in index.granted(kb, &all, |it| it == cluster) {
             let callers = callable.entry(service).or_default();
             callers.namespaces.insert(namespace);
         }

@@ -290,6 +290,7 @@ impl Liar<'_> {
         let goal = Goal {
             version: self.script.seed.to_string(),
             document: self.random.maybe(80, &[document.to_string()]),
+            annotations: None,
         };
         [(parse(json!(format!("{namespace}/{name}"))), goal)].into()
     }

@@ -46,7 +46,7 @@ pub(in crate::kubernetes) fn show(sites: &Sites) -> Result<()> {
     .tell()
 }
 
-fn mock(name: &str, options: &str) -> Value {
+pub(super) fn mock(name: &str, options: &str) -> Value {
     let words = ["weft", "lab", "mock", name]
         .into_iter()
         .chain(options.split_whitespace());

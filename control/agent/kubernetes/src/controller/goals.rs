@@ -5,7 +5,9 @@
 
 use std::time::Duration;
 
-use control_api::declared::{Goal, GoalPhase, GoalState, GoalStates, Goals};
+use control_api::declared::{
+    ABORT, Goal, GoalPhase, GoalState, GoalStates, Goals, PROMOTE, RolloutAnnotations,
+};
 use control_model::{
     goal::crd::{self, Condition, Status},
     name::{AppName, Name},
@@ -31,6 +33,7 @@ const FINALIZER: &str = "weft.dev/instances";
 const ABANDON: &str = "weft.dev/abandon";
 /// The time without an answer after which the leads count as away; longer than an election.
 pub(super) const SILENCE: Duration = Duration::from_secs(10);
+const MAX_VALUE_CHARS: usize = 40;
 const RETRY_DELAY: Duration = Duration::from_secs(2);
 
 /// The cause of a MeshApplication's deletion.
@@ -86,11 +89,25 @@ pub(crate) fn goal(resource: &DynamicObject, deletion: Deletion) -> (String, Cac
     let goal = object.key().parse().map(|name| {
         let stays = !is_deleted || deletion == Deletion::Unknown;
         let document = stays.then(|| crd::document(&name, &resource.data["spec"]));
+        // A long value is invalid anyway, and all goals must fit into one message.
+        let value = |key| {
+            Some(
+                annotation(metadata, key)?
+                    .chars()
+                    .take(MAX_VALUE_CHARS)
+                    .collect(),
+            )
+        };
+        let annotations = RolloutAnnotations {
+            promote: value(PROMOTE),
+            abort: value(ABORT),
+        };
         (
             name,
             Goal {
                 version: format!("{}/{generation}", object.uid),
                 document,
+                annotations: Some(annotations),
             },
         )
     });

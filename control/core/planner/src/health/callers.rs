@@ -63,6 +63,7 @@ pub fn caller_warnings(kb: &KnowledgeBase, name: &AppName) -> Vec<String> {
     };
     let (mut named, mut granted) = (Vec::new(), Vec::new());
     let mut grantees = BTreeMap::new();
+    let site = app.spec.member.as_ref().map(|it| &it.cluster);
     for short in app.spec.services.keys() {
         let service = name.service(short);
         let hosts = hosts(kb, slots(kb, &service));
@@ -82,7 +83,7 @@ pub fn caller_warnings(kb: &KnowledgeBase, name: &AppName) -> Vec<String> {
         let grants = app.spec.grants.iter();
         for grant in grants.filter(|it| it.services.is_empty() || it.services.contains(short)) {
             let entry = grantees.entry(&grant.to);
-            let (from, nodes) = entry.or_insert_with(|| grantee(kb, &grant.to));
+            let (from, nodes) = entry.or_insert_with(|| grantee(kb, &grant.to, site));
             let effect = effect(nodes, &hosts);
             granted.extend(effect.map(|it| format!("calls from {from} to {short} {it}")));
         }
@@ -114,8 +115,8 @@ fn foreign_links(kb: &KnowledgeBase, service: &ServiceName) -> Vec<String> {
     texts
 }
 
-/// The description of a grantee, and the nodes that it calls from.
-fn grantee<'a>(kb: &'a KnowledgeBase, to: &Grantee) -> (String, Nodes<'a>) {
+/// The description of a grantee, and the nodes that it calls from. `site` is that of a fleet's member.
+fn grantee<'a>(kb: &'a KnowledgeBase, to: &Grantee, site: Option<&Name>) -> (String, Nodes<'a>) {
     match to {
         Grantee::HostsOf(name) => (format!("the hosts of {name}"), ready_nodes(kb, name)),
         Grantee::Namespace(name) => {
@@ -123,7 +124,9 @@ fn grantee<'a>(kb: &'a KnowledgeBase, to: &Grantee) -> (String, Nodes<'a>) {
                 .bindings()
                 .keys()
                 .filter(|it| it.service.namespace == *name);
-            (format!("namespace {name}"), hosts(kb, slots))
+            let mut nodes = hosts(kb, slots);
+            nodes.retain(|_, it| site.is_none_or(|site| site == it.cluster));
+            (format!("namespace {name}"), nodes)
         }
     }
 }

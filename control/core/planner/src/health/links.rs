@@ -71,6 +71,14 @@ impl LinkReport {
             }
             report.block([&caller], reason);
         }
+        for link in app
+            .spec
+            .links
+            .iter()
+            .filter(|it| it.to.namespace != name.namespace)
+        {
+            report.add_foreign_site(kb, &name.service(&link.from), &link.to);
+        }
         for service in services() {
             report.add_ingress(kb, &service, waits);
             report.add_ports(kb, &service);
@@ -86,6 +94,28 @@ impl LinkReport {
             let links = app.spec.links.iter().filter(|it| it.from == caller.service);
             self.hold(kb, slot, (Code::Starting, &reason), false);
             self.block([&caller].into_iter().chain(links.map(|it| &it.to)), reason);
+        }
+    }
+
+    /// Holds the instances that link to a member in another namespace from outside its site, where its grant does not hold.
+    fn add_foreign_site(&mut self, kb: &KnowledgeBase, caller: &ServiceName, to: &ServiceName) {
+        let Some(site) = kb.applications().site_of(to) else {
+            return;
+        };
+        let reason = format!(
+            "link {} -> {to}: its calls are refused outside site {site}, since a fleet grants a namespace only the local member",
+            caller.service
+        );
+        let is_outside = |slot: &&Slot| {
+            let live = kb.bindings().live(slot);
+            live.is_some_and(|(_, it)| kb.clusters().is_ready(it) && it.cluster != *site)
+        };
+        let outside = Vec::from_iter(slots(kb, caller).filter(is_outside));
+        for slot in &outside {
+            self.hold(kb, (*slot).clone(), (Code::Unreachable, &reason), true);
+        }
+        if !outside.is_empty() {
+            self.block([caller], reason);
         }
     }
 

@@ -249,7 +249,14 @@ impl Inventory {
                 }
                 Grantee::Namespace(namespace) => {
                     let present = self.namespaces.get(namespace);
-                    clusters.extend(present.into_iter().flatten().cloned());
+                    let member = self.applications.get(&service.app());
+                    let site = member.and_then(|it| Some(&it.spec.member.as_ref()?.cluster));
+                    let present = present.into_iter().flatten();
+                    clusters.extend(
+                        present
+                            .filter(|it| site.is_none_or(|site| site == *it))
+                            .cloned(),
+                    );
                 }
             }
         }

@@ -12,7 +12,8 @@ use super::services;
 use crate::{
     access::without_foreign_holder,
     base::KnowledgeBase,
-    declared::{Declaration, Declared},
+    declared::{Declaration, Declared, Steering},
+    fleets::FleetStep,
     outcome::{Applied, Outcome, Refusal},
     query::fleets,
 };
@@ -48,6 +49,10 @@ pub fn declare(kb: &mut KnowledgeBase, cluster: &Name, declaration: &Declaration
                 _ => applied,
             })
         }
+        Declaration::Steer(fleet, steering) => match due_step(kb, cluster, fleet, *steering) {
+            Some(step) => super::fleets::step(kb, fleet, None, &step),
+            None => Ok(Applied::Unchanged),
+        },
         Declaration::Delete(app) | Declaration::Release(app)
             if kb.declared.owners.get(app) != Some(cluster) =>
         {
@@ -63,6 +68,35 @@ pub fn declare(kb: &mut KnowledgeBase, cluster: &Name, declaration: &Declaration
         Declaration::Release(app) => {
             kb.declared.set_owner(app, None);
             Ok(Applied::Changed)
+        }
+    }
+}
+
+/// The step that a cluster's word means, if the cluster keeps the fleet and the rollout is at the point that it names.
+#[must_use]
+pub fn due_step(
+    kb: &KnowledgeBase,
+    cluster: &Name,
+    name: &AppName,
+    steering: Steering,
+) -> Option<FleetStep> {
+    let is_allowed =
+        kb.meta.supports(Feature::Renewals) && kb.declared.owners.get(name) == Some(cluster);
+    let fleet = kb.fleets.get(name).filter(|_| is_allowed)?;
+    let rollout = fleet.rollout.as_ref()?;
+    match steering {
+        Steering::Abort { revision } => (revision == rollout.revision).then_some(FleetStep::Abort),
+        Steering::Promote {
+            revision,
+            wave,
+            is_forced,
+        } => {
+            let has_passed = rollout.hold.is_none()
+                && fleet.revisions.get(&revision)?.verdicts.contains_key(&wave);
+            // A promote of a paused rollout resumes it within its wave, so a repetition would end that.
+            let is_there =
+                (revision, wave) == (rollout.revision, rollout.wave) && !rollout.is_paused;
+            (is_there && (has_passed || is_forced)).then_some(FleetStep::Promote)
         }
     }
 }

@@ -552,7 +552,13 @@ impl Index {
     /// Marks the nodes of the service, its callers and its callees dirty: they are peers.
     fn mark_dirty_around(&mut self, kb: &KnowledgeBase, service: &ServiceName) {
         let mut places = self.concerned(kb, service);
-        let called = self.callable_from(kb, service);
+        let own = self
+            .places
+            .get(service)
+            .into_iter()
+            .flat_map(BTreeMap::keys);
+        let clusters = BTreeSet::from_iter(own.map(|(cluster, _)| cluster));
+        let called = self.callable_from(kb, service, |it| clusters.contains(it));
         let called = called.iter().chain([service]);
         for service in called.flat_map(|it| self.standby(it).chain([it])) {
             let known = self.places.get(service).into_iter();

@@ -93,12 +93,12 @@ fn traffic<'a>(
     cluster: &Name,
     services: impl Iterator<Item = &'a ServiceName>,
 ) -> BTreeSet<NodeKey> {
-    let to_hosts = |grantee: &Grantee| *grantee == Grantee::HostsOf(cluster.clone());
-    let mut called = index.granted(kb, to_hosts);
+    let is_here = |it: &Name| it == cluster;
+    let mut called = index.granted(kb, &Grantee::HostsOf(cluster.clone()), is_here);
     called.extend(index.published_in(cluster).cloned());
     let mut peers = BTreeSet::new();
     for service in services {
-        called.extend(index.callable_from(kb, service));
+        called.extend(index.callable_from(kb, service, is_here));
         peers.extend(index.concerned(kb, service));
     }
     let called = called.iter().flat_map(|it| index.standby(it).chain([it]));

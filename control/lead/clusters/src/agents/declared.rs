@@ -28,6 +28,7 @@ mod ingress;
 mod named_pods;
 mod names;
 mod status;
+mod steering;
 
 /// The least time between two rounds that the agent did not cause.
 const PACE: Duration = Duration::from_millis(250);

@@ -33,16 +33,20 @@ fn links_earlier(kb: &KnowledgeBase, from: &ServiceName, to: &ServiceName) -> bo
     kb.meta.supports(Feature::KeptLinks) && from.namespace == to.namespace
 }
 
+fn is_node((_, node): &&NodeKey) -> bool {
+    !node.is_empty() && node.as_str() != super::NO_NODE
+}
+
 impl Index {
     /// The services that `from` may call: those it links to (in another namespace only with a grant), and those
-    /// that are granted to its namespace.
+    /// that are granted to its namespace in the clusters for which `is_in` holds.
     pub(crate) fn callable_from(
         &self,
         kb: &KnowledgeBase,
         from: &ServiceName,
+        is_in: impl Fn(&Name) -> bool,
     ) -> BTreeSet<ServiceName> {
-        let granted = |to: &Grantee| *to == Grantee::Namespace(from.namespace.clone());
-        let mut services = self.granted(kb, granted);
+        let mut services = self.granted(kb, &Grantee::Namespace(from.namespace.clone()), is_in);
         services.extend(self.linked_from(kb, from).cloned());
         services
     }
@@ -88,18 +92,24 @@ impl Index {
         self.measured.owners.get(&number)
     }
 
-    /// The services that are granted to whom `to` names.
+    /// The services that are granted to `to` in the clusters for which `is_in` holds. A member's grant to a namespace holds in
+    /// its own site alone.
     pub(crate) fn granted(
         &self,
         kb: &KnowledgeBase,
-        to: impl Fn(&Grantee) -> bool,
+        to: &Grantee,
+        is_in: impl Fn(&Name) -> bool,
     ) -> BTreeSet<ServiceName> {
         let mut services = BTreeSet::new();
         for name in &self.granting {
             let Some(state) = kb.applications.get(name) else {
                 continue;
             };
-            for grant in state.spec.grants.iter().filter(|grant| to(&grant.to)) {
+            let site = state.spec.member.as_ref().map(|it| &it.cluster);
+            if matches!(to, Grantee::Namespace(_)) && !site.is_none_or(&is_in) {
+                continue;
+            }
+            for grant in state.spec.grants.iter().filter(|grant| grant.to == *to) {
                 let of = |service: &Name| name.service(service);
                 if grant.services.is_empty() {
                     services.extend(state.spec.services.keys().map(of));
@@ -146,8 +156,7 @@ impl Index {
 
     /// The nodes from which `service` may be called.
     fn calling(&self, kb: &KnowledgeBase, service: &ServiceName) -> BTreeSet<NodeKey> {
-        let callers = self.permitted_callers(kb, service);
-        let nodes = callers.flat_map(|caller| self.nodes_with(caller)).cloned();
+        let nodes = self.caller_places(kb, service).filter(is_node).cloned();
         let clusters = self
             .publishing(service)
             .chain(self.granted_hosts(kb, service));
@@ -162,23 +171,33 @@ impl Index {
         kb: &'a KnowledgeBase,
         service: &'a ServiceName,
     ) -> BTreeSet<&'a Name> {
-        let callers = self.permitted_callers(kb, service);
-        let places = callers.filter_map(|it| self.places.get(it));
-        let clusters = places.flat_map(BTreeMap::keys).map(|(cluster, _)| cluster);
+        let clusters = self.caller_places(kb, service).map(|(cluster, _)| cluster);
         clusters.chain(self.granted_hosts(kb, service)).collect()
     }
 
-    /// The services that may call `service` by a link, or by a grant to their namespace. One may come twice.
-    fn permitted_callers<'a>(
+    /// The places of the services that may call `service` by a link, or by a grant to their namespace. One may come twice.
+    fn caller_places<'a>(
         &'a self,
         kb: &'a KnowledgeBase,
         service: &'a ServiceName,
-    ) -> impl Iterator<Item = &'a ServiceName> {
-        let granted = self.grantees(kb, service).filter_map(|it| match it {
-            Grantee::Namespace(namespace) => Some(self.placed_in(namespace)),
+    ) -> impl Iterator<Item = &'a NodeKey> {
+        let places =
+            move |it: &ServiceName| self.places.get(it).into_iter().flat_map(BTreeMap::keys);
+        let namespaces = self.grantees(kb, service).filter_map(|it| match it {
+            Grantee::Namespace(namespace) => Some(namespace),
             Grantee::HostsOf(_) => None,
         });
-        self.linked_to(kb, service).chain(granted.flatten())
+        let granted = namespaces.flat_map(move |namespace| {
+            let site = kb.applications.site_of(service);
+            let anywhere = site.is_none().then(|| self.placed_in(namespace));
+            let local = site.into_iter().flat_map(move |it| self.within(it));
+            let local = local.filter(move |it| it.namespace == *namespace);
+            let callers = anywhere.into_iter().flatten().chain(local);
+            callers
+                .flat_map(places)
+                .filter(move |it| site.is_none_or(|site| it.0 == *site))
+        });
+        self.linked_to(kb, service).flat_map(places).chain(granted)
     }
 
     fn granted_hosts<'a>(
@@ -227,7 +246,7 @@ impl Index {
     pub fn nodes_with(&self, service: &ServiceName) -> impl Iterator<Item = &NodeKey> {
         let places = self.places.get(service).into_iter();
         let places = places.flat_map(BTreeMap::keys);
-        places.filter(|(_, node)| !node.is_empty() && node.as_str() != super::NO_NODE)
+        places.filter(is_node)
     }
 
     /// The services with bindings on a node.

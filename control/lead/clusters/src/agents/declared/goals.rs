@@ -19,7 +19,7 @@ use control_model::{
 use control_planner::health::{Evidence, Judge};
 use control_state::{apply, base::KnowledgeBase, declared::Declaration, query::fleets};
 
-use super::Round;
+use super::{Round, steering};
 use crate::rollout::rollout;
 
 /// The longest message in a state, bytes: the states of all goals fit into one message of the stream.
@@ -96,8 +96,11 @@ impl ParsedGoals {
                 observe(base, &judge, name, &mut state);
                 list_granted(round, name, &mut state);
             }
+            let annotations = goal.annotations.as_ref().filter(|_| is_own);
             let step = match self.specs.get(name) {
-                Some(Ok(spec)) => apply(round, spec),
+                Some(Ok(spec)) => annotations
+                    .map_or(Ok(()), |it| steering::compare(round, name, it))
+                    .and_then(|()| apply(round, spec)),
                 Some(Err(errors)) => Err(errors.clone()),
                 None => delete(round, name).map(Some),
             };
@@ -107,9 +110,13 @@ impl ParsedGoals {
             for lack in lacks.get(name).into_iter().flatten().filter(|_| is_own) {
                 state.message = format!("{}; {lack}", state.message);
             }
+            let commands = annotations.and_then(|_| steering::commands(round, name));
+            let commands = commands.unwrap_or_default();
+            let room = MESSAGE.saturating_sub(commands.len());
             state
                 .message
-                .truncate(state.message.floor_char_boundary(MESSAGE));
+                .truncate(state.message.floor_char_boundary(room));
+            state.message += &commands;
             states.insert(name.clone(), state);
         }
         Some(states)

@@ -21,6 +21,8 @@ pub(super) fn granted(round: &Round<'_>, exports: &Exports) -> Option<Names> {
     // A message beyond the stream's limit would end the cluster's lease.
     let mut room = MESSAGE_LIMIT / 2;
     let specs = base.applications().values().map(|it| &it.spec);
+    let specs =
+        specs.filter(|it| (it.member.as_ref()).is_none_or(|it| it.cluster == *round.cluster));
     for spec in specs.filter(|it| !it.grants.is_empty() && !base.declared().is_generated(&it.name))
     {
         for (short, goal) in spec.services.iter().filter(|it| !it.1.ports.is_empty()) {
@@ -56,6 +58,8 @@ pub(super) fn granted(round: &Round<'_>, exports: &Exports) -> Option<Names> {
                 ports,
                 vips,
             };
+            // A member goes by its fleet's name, which is the same in every site.
+            let name = spec.fleet_name().map_or(name, |it| it.service(short));
             let bytes = serde_json::to_vec(&(&name, &service)).map_or(usize::MAX, |it| it.len());
             if let Some(left) = room.checked_sub(bytes) {
                 room = left;
