@@ -10,6 +10,9 @@ pub struct Volume {
     pub slot: String,
     /// Its name in the goal file.
     pub name: String,
+    /// The fleet whose member has it, as `namespace/fleet`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub fleet: Option<String>,
     /// The Compose project whose data it is.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub project: Option<String>,

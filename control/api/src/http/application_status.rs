@@ -19,6 +19,15 @@ pub struct ApplicationStatusQuery {
 pub struct ApplicationStatus {
     /// `namespace/application`.
     pub name: String,
+    /// The fleet of which it is a member, as `namespace/fleet`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub fleet: Option<String>,
+    /// The time since which its site is offline, if it is a fleet's member. The counts are then the last known ones.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub offline_since_ms: Option<u64>,
+    /// The services of other applications and of fleets whose `fallback` is one of its own.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub standby_for: Vec<String>,
     /// Raised by every change.
     pub generation: u64,
     /// The desired number of instances, of all services.

@@ -9,9 +9,12 @@ type Changes = Record<string, string | number | undefined>;
 /** The page of an application or of a service. */
 export const pageOf = (name: string) => `/ui/applications/${name.split("/").map(encodeURIComponent).join("/")}`;
 
+export const fleetPageOf = (name: string) => `/ui/fleets/${name.split("/").map(encodeURIComponent).join("/")}`;
+
 /** The page that shows an object. That of a slot has its state and its logs. */
 export function linkTo({ kind, name }: Api["ObjectRef"]): string {
   const [text, instance] = [encodeURIComponent(name), name.split("#")[1]];
+  if (kind === "fleet") return fleetPageOf(name);
   if (kind === "service") return pageOf(serviceOf(name)) + (instance ? `?view=logs&instance=${instance}` : "");
   return kind === "node" || kind === "volume" ? `/ui/${kind}s?q=${text}` : `/ui/nodes?q=${text}/`;
 }

@@ -34,7 +34,9 @@ export class ApiError extends Error {
 }
 
 function describe({ field, error, hint, more = [] }: Api["Problem"]): string {
-  return [`${field ? `${field}: ` : ""}${error}${hint ? ` (${hint})` : ""}`, ...more.map(describe)].join("\n");
+  // The refusals of the Knowledge Base begin with their field.
+  const text = field && !error.startsWith(`${field}: `) ? `${field}: ${error}` : error;
+  return [hint ? `${text} (${hint})` : text, ...more.map(describe)].join("\n");
 }
 
 export function asApiError(error: unknown): ApiError {
@@ -79,6 +81,9 @@ export async function body<T>(response: Promise<{ data?: T }>): Promise<T> {
 export function idempotent(): Record<string, string> {
   return { "Idempotency-Key": crypto.randomUUID() };
 }
+
+/** True for a cluster that the leads do not hear. */
+export const isSilent = (state: Api["ClusterHealth"]) => state === "lost" || state === "offline";
 
 /** The parts of `namespace/application[/service[#instance]]`, as path parameters. */
 export function parts(name: string) {

@@ -28,6 +28,11 @@ export async function review(
   const request = { files, name: name || undefined, namespace: namespace || undefined };
   const converted = await body(api.POST("/v1/convert", { body: request }));
   if (converted.goal == null) return { converted };
+  if (converted.format === "goal" && (name || namespace)) {
+    throw new ApiError(400, {
+      error: "A goal file names itself: edit its metadata, and empty the fields Name and Namespace.",
+    });
+  }
   // Two nameless projects would replace each other.
   if (!name && converted.format !== "goal" && converted.applications.some((it) => /\/(pasted|uploaded)$/.test(it))) {
     throw new ApiError(400, { error: "These files do not name their application: fill in the field Name." });

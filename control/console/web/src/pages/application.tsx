@@ -6,6 +6,7 @@ import { Card, Empty, Loaded, Pager, Readiness, Search, Table, Title, Warnings }
 import { Calls } from "../parts/calls";
 import { DeleteApplication } from "../parts/delete-application";
 import { RecentEvents } from "../parts/events";
+import { Membership } from "../parts/membership";
 import { Migrations, Moves } from "../parts/migrations";
 import { ServiceGraph } from "../parts/service-graph";
 import { useRights } from "../session";
@@ -50,7 +51,7 @@ export function Application({ name }: { name: string }) {
         <a class="button" href={`/ui/footprint?application=${name}`}>
           Footprint
         </a>
-        {changes && status.data && (
+        {changes && status.data && !status.data.fleet && (
           <>
             <a class="button" href={`/ui/deploy?application=${name}`}>
               Goal
@@ -59,6 +60,7 @@ export function Application({ name }: { name: string }) {
           </>
         )}
       </Title>
+      {status.data && <Membership status={status.data} />}
       <Alerts about={(it) => it.name.startsWith(`${name}/`)} />
       <Loaded from={status}>
         {(it) => (
@@ -84,7 +86,7 @@ export function Application({ name }: { name: string }) {
               <Migrations status={it} />
               <Pager total={it.total} limit={LIMIT} of="services" />
             </Card>
-            <Obstacles name={name} ready={it.ready} />
+            {it.offline_since_ms == null && <Obstacles name={name} ready={it.ready} />}
             <div class="halves">
               <Card title="Services">
                 <Table columns={["Name", "Instances", "Clusters", "VIP"]}>

@@ -2,7 +2,7 @@ import { useEffect, useState } from "preact/hooks";
 import { useLocation } from "preact-iso/router";
 import { asApiError } from "../api/client";
 import { apply, checkUnchanged, type Review, review, storedGoal } from "../api/deploy";
-import { pageOf, useQuery } from "../location";
+import { fleetPageOf, pageOf, useQuery } from "../location";
 import { Action, changeFailure } from "../parts/action";
 import { Badge, Card, Empty, Notice, Title } from "../parts/basics";
 import { Editor, toneOf } from "../parts/editor";
@@ -12,6 +12,7 @@ import { decode } from "../text";
 
 /** Above the lead's limit, which has the better message. It only keeps the tab alive. */
 const MAX_FILE_BYTES = 16 << 20;
+const GOAL_FILE = /^[{ ]*"?apiVersion"?: *["']?weft\.dev\//m;
 const SEVERITIES = ["error", "warning", "note"];
 
 interface Draft {
@@ -64,6 +65,9 @@ function Form({ application }: { application: string }) {
   }, []);
 
   const file = draft.files.find((it) => it.name === shown.file) ?? draft.files[0];
+  // A goal file has its name and its namespace in its metadata.
+  const isNamed = draft.files.every((it) => GOAL_FILE.test(it.text));
+  const [name, namespace] = isNamed ? ["", ""] : [draft.name, draft.namespace];
   // Only the text that was planned can be applied.
   const current = last?.draft === draft ? last.review : undefined;
   const notes = [...(last?.review?.converted.notes ?? [])].sort(
@@ -96,12 +100,12 @@ function Form({ application }: { application: string }) {
   const plan = (event: Event) => {
     event.preventDefault();
     attempt(
-      review(draft.files, draft.name.trim(), draft.namespace.trim()).then((review) => setLast({ draft, review })),
+      review(draft.files, name.trim(), namespace.trim()).then((review) => setLast({ draft, review })),
       (it) => asApiError(it).message,
     );
   };
   const commit = ({ converted, plan }: Review) => {
-    const hasFleet = plan?.applications.some((it) => it.fleet);
+    const [fleet, otherFleet] = plan?.applications.filter((it) => it.fleet) ?? [];
     const [only, second] = converted.applications;
     const checked = draft.stored ? checkUnchanged(application, draft.stored) : Promise.resolve();
     attempt(
@@ -109,7 +113,8 @@ function Form({ application }: { application: string }) {
         .then(() => apply(converted))
         .then(() => {
           unapplied.delete(application);
-          route(hasFleet ? "/ui/fleets" : only && !second ? pageOf(only) : "/ui/applications");
+          if (fleet) route(otherFleet ? "/ui/fleets" : fleetPageOf(fleet.name));
+          else route(only && !second ? pageOf(only) : "/ui/applications");
         }),
       changeFailure,
     );
@@ -190,7 +195,8 @@ function Form({ application }: { application: string }) {
               Name
               <input
                 placeholder="from the file"
-                value={draft.name}
+                value={name}
+                disabled={isNamed}
                 onInput={(it) => setDraft({ ...draft, name: it.currentTarget.value })}
               />
             </label>
@@ -198,7 +204,8 @@ function Form({ application }: { application: string }) {
               Namespace
               <input
                 placeholder="from the file, or default"
-                value={draft.namespace}
+                value={namespace}
+                disabled={isNamed}
                 onInput={(it) => setDraft({ ...draft, namespace: it.currentTarget.value })}
               />
             </label>

@@ -1,10 +1,12 @@
-import { type Api, api, body, idempotent } from "../api/client";
+import { type Api, api, body, parts } from "../api/client";
 import { usePoll } from "../api/poll";
-import { pageOf, useQuery } from "../location";
-import { Action } from "../parts/action";
+import { fleetPageOf, pageOf, useQuery } from "../location";
 import { Badge, Card, Empty, Loaded, Notice, Pager, Search, Table, Title, type Tone } from "../parts/basics";
+import { DeleteFleet } from "../parts/delete-application";
+import { RecentEvents } from "../parts/events";
+import { FleetSteps, RollBack, SiteStep } from "../parts/fleet-steps";
 import { useRights } from "../session";
-import { moment, sentence, words } from "../text";
+import { moment, sentence, some, words } from "../text";
 
 const LIMIT = 25;
 const INTERVAL_MS = 2_000;
@@ -26,6 +28,12 @@ const PHASES: Record<Api["FleetPhase"], Tone> = {
 };
 
 type Props = { fleet: Api["Fleet"] };
+
+/** A fleet that only waits for offline sites or for a prune keeps serving. */
+function toneOf({ phase, counts }: Api["Fleet"]): Tone {
+  const hasFault = counts.failed || counts.blocked || counts.starting;
+  return phase === "stalled" && !hasFault ? "warn" : PHASES[phase];
+}
 
 const Counts = ({ fleet }: Props) => (
   <div class="row">
@@ -54,23 +62,21 @@ export function Fleets() {
             items.length === 0 ? (
               <Empty>No goal has spec.fleet.</Empty>
             ) : (
-              <Table columns={["Fleet", "Revision", "State", "Sites"]}>
+              <ul class="list">
                 {items.map((it) => (
-                  <tr key={it.name}>
-                    <td>
-                      <a href={`/ui/fleets/${it.name}`}>{it.name}</a>
-                    </td>
-                    <td>{it.revision}</td>
-                    <td class="prose">
-                      <Badge tone={PHASES[it.phase]}>{it.phase}</Badge>
-                      <p class="muted">{it.undone ?? it.message}</p>
-                    </td>
-                    <td>
+                  <li key={it.name}>
+                    <div class="title">
+                      <div class="row">
+                        <a href={fleetPageOf(it.name)}>{it.name}</a>
+                        <Badge tone={toneOf(it)}>{it.phase}</Badge>
+                        <span class="muted">revision {it.revision}</span>
+                      </div>
                       <Counts fleet={it} />
-                    </td>
-                  </tr>
+                    </div>
+                    <p class="muted">{sentence(it.undone ?? it.message)}.</p>
+                  </li>
                 ))}
-              </Table>
+              </ul>
             )
           }
         </Loaded>
@@ -79,62 +85,47 @@ export function Fleets() {
   );
 }
 
-const pathOf = (fleet: string) => {
-  const [namespace = "", name = ""] = fleet.split("/");
-  return { namespace, name };
-};
-
 export function Fleet({ name }: { name: string }) {
-  const path = pathOf(name);
+  const path = parts(name);
   const polled = usePoll(
     (signal, consistent) =>
       body(api.GET("/v1/fleets/{namespace}/{name}", { signal, params: { path, query: { consistent } } })),
     [name],
     INTERVAL_MS,
   );
-  const { changes } = useRights(name);
+  const { changes, inspects } = useRights(name);
   return (
     <>
-      <Title text={name} above="Fleet">
-        {changes && polled.data && <Steps fleet={polled.data} />}
+      <Title
+        text={path.name}
+        above={
+          <>
+            <a href="/ui/fleets">Fleets</a> / {path.namespace}
+          </>
+        }
+      >
+        {changes && polled.data && (
+          <>
+            <FleetSteps fleet={polled.data} />
+            <a class="button" href={`/ui/deploy?application=${name}`}>
+              Goal
+            </a>
+            <DeleteFleet fleet={polled.data} />
+          </>
+        )}
       </Title>
       <Loaded from={polled}>
         {(fleet) => (
           <>
-            {fleet.undone && <Notice tone="bad">{sentence(fleet.undone)}.</Notice>}
-            <Notice tone={PHASES[fleet.phase]}>{sentence(fleet.message)}.</Notice>
+            {fleet.undone && <Notice tone="warn">{sentence(fleet.undone)}.</Notice>}
+            <Notice tone={toneOf(fleet)}>{sentence(fleet.message)}.</Notice>
             <Sites fleet={fleet} />
             <Revisions fleet={fleet} />
+            {/* The events of many members would crowd out those of the rollout. */}
+            {inspects && <RecentEvents workload={name} q=" rollout_" />}
           </>
         )}
       </Loaded>
-    </>
-  );
-}
-
-function Steps({ fleet }: Props) {
-  const step = (action: Api["FleetAction"], effect: string) => (
-    <Action
-      key={action}
-      verb={sentence(action)}
-      subject={fleet.name}
-      run={() =>
-        api.POST("/v1/fleets/{namespace}/{name}/rollout", {
-          params: { path: pathOf(fleet.name) },
-          headers: idempotent(),
-          body: { action },
-        })
-      }
-    >
-      <p>{effect}</p>
-    </Action>
-  );
-  return fleet.wave == null ? null : (
-    <>
-      {fleet.phase === "progressing"
-        ? step("pause", "No further site is updated. The wave is still judged.")
-        : step("promote", "A paused rollout resumes. Otherwise the next wave begins.")}
-      {step("abort", `All sites go back to revision ${fleet.stable}. Data in volumes is not rolled back.`)}
     </>
   );
 }
@@ -144,49 +135,89 @@ function Sites({ fleet }: Props) {
     query: { q = "" },
     offset,
   } = useQuery();
+  const { changes } = useRights(fleet.name);
+  const terms = q.toLowerCase().split(/\s+/);
+  const matches = ({ cluster, state, reason, pinned }: Api["FleetSite"]) => {
+    const text = [cluster, state, reason, pinned ? "pinned" : ""].join(" ").toLowerCase();
+    return terms.every((it) => text.includes(it));
+  };
   const rank = (it: Api["FleetSite"]) => Object.keys(STATES).indexOf(it.state);
+  // Outside a rollout, a site's wave is that of an earlier one.
+  const hasWaves = fleet.wave != null;
   const sites = fleet.sites
-    .filter((it) => it.cluster.includes(q) || it.state === q)
-    .sort((a, b) => rank(a) - rank(b) || (a.wave ?? 0) - (b.wave ?? 0));
+    .filter(matches)
+    .sort((a, b) => rank(a) - rank(b) || (hasWaves ? (a.wave ?? 0) - (b.wave ?? 0) : 0));
   return (
     <Card title="Sites" aside={<Search label="Filter by name or state" />}>
       <Counts fleet={fleet} />
-      <Table columns={["Site", "State", "Revision", "Wave"]}>
-        {sites.slice(offset, offset + LIMIT).map((it) => (
-          <tr key={it.cluster}>
-            <td>{it.revision == null ? it.cluster : <a href={pageOf(it.application)}>{it.cluster}</a>}</td>
-            <td class="prose">
-              <Badge tone={STATES[it.state] ?? "plain"}>{it.state}</Badge> <span class="muted">{it.reason}</span>
-            </td>
-            <td>{it.revision ?? "–"}</td>
-            <td>{it.wave ?? "–"}</td>
-          </tr>
-        ))}
-      </Table>
+      {sites.length === 0 ? (
+        <Empty>No site matches.</Empty>
+      ) : (
+        <Table columns={["Site", "State", "Revision", ...(hasWaves ? ["Wave"] : []), ...(changes ? ["Action"] : [])]}>
+          {sites.slice(offset, offset + LIMIT).map((it) => (
+            <tr key={it.cluster}>
+              <td class="nowrap">
+                {it.revision == null ? it.cluster : <a href={pageOf(it.application)}>{it.cluster}</a>}
+              </td>
+              <td class="prose">
+                <Badge tone={STATES[it.state] ?? "plain"}>{it.state}</Badge>{" "}
+                <span class="muted">
+                  {it.offline_since_ms != null
+                    ? `since ${moment(it.offline_since_ms)}; it keeps what it runs, and catches up when it returns`
+                    : it.reason}
+                </span>
+              </td>
+              <td class="nowrap">
+                {it.revision ?? "–"} {it.pinned && <Badge tone="warn">pinned</Badge>}
+              </td>
+              {hasWaves && <td>{it.wave ?? "–"}</td>}
+              {changes && (
+                <td>
+                  <SiteStep fleet={fleet} site={it} />
+                </td>
+              )}
+            </tr>
+          ))}
+        </Table>
+      )}
       <Pager total={sites.length} limit={LIMIT} />
     </Card>
   );
 }
 
-const Revisions = ({ fleet }: Props) => (
-  <Card title="Revisions">
-    <Table columns={["Revision", "Applied", "State", "Waves"]}>
-      {[...fleet.revisions].reverse().map((it) => (
-        <tr key={it.revision}>
-          <td>{it.revision}</td>
-          <td class="nowrap">{moment(it.since_ms)}</td>
-          <td class="prose">
-            <Badge tone={it.reason ? "bad" : "plain"}>{words(it.state)}</Badge> <span class="muted">{it.reason}</span>
-          </td>
-          <td class="prose">
-            {it.verdicts.map(({ wave, basis, text }) => (
-              <p key={wave}>
-                <Badge tone={basis === "calls" ? "good" : "warn"}>wave {wave}</Badge> {text}
-              </p>
-            ))}
-          </td>
-        </tr>
-      ))}
-    </Table>
-  </Card>
-);
+function Revisions({ fleet }: Props) {
+  const { changes } = useRights(fleet.name);
+  return (
+    <Card title="Revisions">
+      <Table columns={["Revision", "State", "Changed", "Waves", ...(changes ? ["Action"] : [])]}>
+        {[...fleet.revisions].reverse().map((it) => (
+          <tr key={it.revision}>
+            <td class="nowrap">
+              {it.revision} {it.revision === fleet.revision && <Badge tone="busy">in force</Badge>}
+              <p class="muted">{moment(it.since_ms)}</p>
+            </td>
+            <td class="prose">
+              <Badge tone={it.reason ? "warn" : "plain"}>{words(it.state)}</Badge>{" "}
+              <span class="muted">{it.reason}</span>
+            </td>
+            <td class="prose">{it.cause ?? (it.changes?.length ? <code>{some(it.changes)}</code> : "–")}</td>
+            <td class="prose">
+              {it.verdicts.map(({ wave, basis, text }) => (
+                <p key={wave}>
+                  <Badge tone={["calls", "check"].includes(basis) ? "good" : "warn"}>wave {wave}</Badge> {text}
+                </p>
+              ))}
+            </td>
+            {changes && (
+              <td>
+                {it.state === "finished" && it.revision !== fleet.revision && (
+                  <RollBack fleet={fleet} revision={it.revision} />
+                )}
+              </td>
+            )}
+          </tr>
+        ))}
+      </Table>
+    </Card>
+  );
+}

@@ -1,10 +1,10 @@
-import { type Api, api, body } from "../api/client";
+import { type Api, api, body, isSilent } from "../api/client";
 import { LIVE_MS, SLOW_MS, usePoll } from "../api/poll";
 import { useQuery } from "../location";
 import { Attention } from "../parts/attention";
 import { Badge, Card, Empty, Loaded, Pager, Search, Stat, Table, Title, Warnings } from "../parts/basics";
 import { MeshMap } from "../parts/mesh-map";
-import { bandwidth, counted, figure, roundTrip } from "../text";
+import { bandwidth, counted, figure, moment, roundTrip } from "../text";
 
 const PER_TIER = 4;
 const STATES = ["unreachable", "relayed", "direct"];
@@ -48,7 +48,7 @@ export function Mesh() {
 }
 
 function Overview({ mesh, chosen }: { mesh: Api["Overview"]; chosen?: Api["ClusterSummary"] }) {
-  const sum = (field: "clusters" | "lost") => mesh.tiers.reduce((sum, it) => sum + it[field], 0);
+  const sum = (field: "clusters" | "lost" | "offline") => mesh.tiers.reduce((sum, it) => sum + (it[field] ?? 0), 0);
   // By order of magnitude, so that rows do not swap with every reading.
   const traffic = (path: Api["ClusterPath"]) => Math.floor(Math.log10(Math.max(path.bytes_s ?? 0, 1_000)));
   const paths = mesh.paths
@@ -59,7 +59,8 @@ function Overview({ mesh, chosen }: { mesh: Api["Overview"]; chosen?: Api["Clust
       <Warnings of={mesh.warnings} />
       <div class="stats">
         <Stat label="Clusters" value={figure(sum("clusters"))}>
-          {sum("lost") > 0 ? <Badge tone="bad">{sum("lost")} lost</Badge> : "none lost"}
+          {sum("lost") > 0 ? <Badge tone="bad">{sum("lost")} lost</Badge> : "none lost"}{" "}
+          {sum("offline") > 0 && <Badge tone="warn">{sum("offline")} offline</Badge>}
         </Stat>
         <Stat label="Applications" value={figure(mesh.applications)}>
           <a href="/ui/applications">{counted(mesh.services, "service")}</a>
@@ -138,6 +139,7 @@ function Paths({ paths }: { paths: Api["ClusterPath"][] }) {
 function Details({ cluster: it }: { cluster: Api["ClusterSummary"] }) {
   return (
     <Card title={`Cluster ${it.name}`}>
+      {it.offline_since_ms != null && <p>It is offline since {moment(it.offline_since_ms)}, and keeps what it runs.</p>}
       <p>
         {figure(it.cpu_milli / 1e3)} vCPUs, {figure(it.memory_bytes / 2 ** 30)} GiB, {counted(it.gpus, "GPU")}
       </p>
@@ -152,7 +154,7 @@ function Details({ cluster: it }: { cluster: Api["ClusterSummary"] }) {
         <a class="button" href={`/ui/applications?cluster=${it.name}`}>
           Its applications
         </a>
-        {it.state !== "lost" && (
+        {!isSilent(it.state) && (
           <a class="button" href={`/ui/what-if?lose=${it.name}`}>
             What if it fails?
           </a>

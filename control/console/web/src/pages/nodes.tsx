@@ -101,7 +101,11 @@ function State({ of: { node, is_lost } }: { of: Api["NodeUsage"] }) {
   const fault = is_lost ? "cluster lost" : !node.ready ? "not ready" : node.pressure && `short of ${node.pressure}`;
   return (
     <div class="row">
-      <Badge tone={fault ? "bad" : "good"}>{fault || "ready"}</Badge>
+      {node.is_offline ? (
+        <Badge tone="warn">offline</Badge>
+      ) : (
+        <Badge tone={fault ? "bad" : "good"}>{fault || "ready"}</Badge>
+      )}
       {node.drained_since_ms != null && <Badge tone="warn">{node.is_leaving ? "leaving" : "drained"}</Badge>}
     </div>
   );

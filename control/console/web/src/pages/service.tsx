@@ -10,6 +10,7 @@ import { Explanation } from "../parts/explanation";
 import { Instances } from "../parts/instances";
 import { LastHour } from "../parts/last-hour";
 import { Logs } from "../parts/logs";
+import { Membership } from "../parts/membership";
 import { Moves } from "../parts/migrations";
 import { Versions } from "../parts/versions";
 import { useRights } from "../session";
@@ -47,6 +48,7 @@ export function Service({ name }: { name: string }) {
         {service && <Readiness of={service} />}
         {changes && polled.data && service && <Actions status={polled.data} service={service} />}
       </Title>
+      {polled.data && <Membership status={polled.data} />}
       <Alerts about={(it) => serviceOf(it.name) === name} />
       <Tabs parameter="view" choices={["overview", "logs", "history"]} />
       <Loaded from={polled}>
@@ -61,7 +63,7 @@ export function Service({ name }: { name: string }) {
           if (view === "history")
             return (
               <>
-                <Versions name={name} generation={status.generation} />
+                <Versions name={name} status={status} />
                 <Moves name={name} />
               </>
             );
@@ -93,7 +95,7 @@ function Actions({ status, service }: Props) {
   if (isExported({ status, service })) return null;
   return (
     <>
-      {(!status.loads[0]?.autoscaler || service.wanted === 0) && (
+      {!status.fleet && (!status.loads[0]?.autoscaler || service.wanted === 0) && (
         <Action
           verb="Scale"
           subject={short(service.name)}

@@ -103,10 +103,12 @@ export function Volumes() {
 }
 
 function Actions({ volume }: Props) {
-  const { slot, migration, backup_ms } = volume;
+  const { slot, migration, backup_ms, fleet } = volume;
   const request = () => ({ params: { path: parts(slot) }, headers: idempotent() });
+  // A fleet's member stays in its site.
+  const target = (form: FormData) => (fleet ? volume.cluster : String(form.get("to")).trim());
   const migrate = (form: FormData, snapshot?: string) =>
-    api.POST("/v1/migrations", { headers: idempotent(), body: { slot, to: String(form.get("to")).trim(), snapshot } });
+    api.POST("/v1/migrations", { headers: idempotent(), body: { slot, to: target(form), snapshot } });
   if (migration && isRunning(migration))
     return migration.state === "copying" ? (
       <Action
@@ -122,13 +124,15 @@ function Actions({ volume }: Props) {
     ) : null;
   return (
     <>
-      <Action verb="Move" subject={slot} run={migrate}>
-        <ClusterPicker name="to" />
-        <p>
-          Its volumes are copied while it serves. It then pauses for the last changes, and its open connections end.
-          Services that share a volume go with it.
-        </p>
-      </Action>
+      {!fleet && (
+        <Action verb="Move" subject={slot} run={migrate}>
+          <ClusterPicker name="to" />
+          <p>
+            Its volumes are copied while it serves. It then pauses for the last changes, and its open connections end.
+            Services that share a volume go with it.
+          </p>
+        </Action>
+      )}
       {volume.backup_every_s != null && (
         <>
           <Action
@@ -139,7 +143,7 @@ function Actions({ volume }: Props) {
             <p>It is frozen briefly, and keeps its connections.</p>
           </Action>
           <Action verb="Restore" subject={slot} destroys run={(form) => migrate(form, "latest")}>
-            <ClusterPicker name="to" />
+            {!fleet && <ClusterPicker name="to" />}
             <p>
               All its volumes go back, and those of the services that share one. It restarts from its latest backup
               {backup_ms != null && `, of ${moment(backup_ms)},`} and lacks everything that it has written since. Its

@@ -1,4 +1,4 @@
-import { type Api, api, body, parts } from "../api/client";
+import { type Api, api, body, isSilent, parts } from "../api/client";
 import { SLOW_MS, useDebounced, usePoll } from "../api/poll";
 import { useQuery } from "../location";
 import { Card, Loaded, Pager, Search, Table, Title } from "../parts/basics";
@@ -153,8 +153,8 @@ function Clusters({ lose }: { lose: string[] }) {
                     <label class="row">
                       <input
                         type="checkbox"
-                        disabled={state === "lost"}
-                        checked={state !== "lost" && !lose.includes(name)}
+                        disabled={isSilent(state)}
+                        checked={!isSilent(state) && !lose.includes(name)}
                         onChange={() => toggle(name)}
                       />
                       {name}

@@ -4,7 +4,7 @@ import type { ComponentChildren } from "preact";
 import { useEffect, useLayoutEffect, useRef, useState } from "preact/hooks";
 import type { Polled } from "../api/poll";
 import { useQuery } from "../location";
-import { figure, sentence } from "../text";
+import { figure, moment, sentence } from "../text";
 
 export type Tone = "good" | "warn" | "bad" | "busy" | "plain";
 type Parent = { children?: ComponentChildren };
@@ -32,7 +32,10 @@ export function Warnings({ of }: { of?: string[] }) {
   );
 }
 
-export function Readiness({ of }: { of: { ready: number; wanted: number; completed?: number } }) {
+type Counts = { ready: number; wanted: number; completed?: number; offline_since_ms?: number | null };
+
+export function Readiness({ of }: { of: Counts }) {
+  if (of.offline_since_ms != null) return <Badge tone="warn">offline since {moment(of.offline_since_ms)}</Badge>;
   const done = of.ready + (of.completed ?? 0);
   const tone = of.wanted === 0 ? "plain" : done >= of.wanted ? "good" : done > 0 ? "warn" : "bad";
   return (

@@ -42,9 +42,9 @@ export function EventList({ of }: { of: Api["MeshEvent"][] }) {
   );
 }
 
-/** `workload` is an application or a service. */
-export function RecentEvents({ workload }: { workload: string }) {
-  const events = useEvents({ workload, limit: RECENT });
+/** `workload` is an application, a service or a fleet. `q` narrows the events by their text. */
+export function RecentEvents({ workload, q }: { workload: string; q?: string }) {
+  const events = useEvents({ workload, q, limit: RECENT });
   return (
     <Card title="Events" aside={<a href={`/ui/events?workload=${encodeURIComponent(workload)}`}>All its events</a>}>
       <Loaded from={events}>{(it) => <EventList of={it.items} />}</Loaded>

@@ -10,7 +10,7 @@ import { isRunning, Migrations } from "./migrations";
 import { ClusterPicker } from "./pickers";
 
 export function Instances({ status, service }: { status: Api["ApplicationStatus"]; service: Api["Service"] }) {
-  const { changes } = useRights(service.name);
+  const changes = useRights(service.name).changes && !status.fleet;
   const canMove = (it: Api["Binding"]) =>
     it.state === "active" &&
     it.phase !== "completed" &&
@@ -121,6 +121,7 @@ function Figures({ load, instance }: { load?: Api["ServiceLoad"]; instance: Api[
 /** An instance's state in a word. */
 function stateOf({ state, phase, is_pulling, exit_code }: Api["Binding"]): [Tone, string] {
   if (phase === "completed") return exit_code === 0 ? ["good", phase] : ["bad", "failed"];
+  if (phase === "offline") return ["warn", phase];
   if (state === "draining" || state === "stopping") return ["plain", state];
   if (phase === "starting" || (phase === "ready" && state === "probing"))
     return ["busy", is_pulling ? "pulling" : "starting"];

@@ -20,7 +20,7 @@ const TONES: Record<Api["InstanceAction"], Tone> = {
 
 export function Plan({ plan }: { plan: Api["Plan"] }) {
   const changed = plan.applications.filter(
-    (it) => it.instances.length + it.diff.length + (it.warnings?.length ?? 0) > 0,
+    (it) => it.instances.length + it.diff.length + (it.warnings?.length ?? 0) > 0 || it.fleet?.waves.length,
   );
   return (
     <>
@@ -94,7 +94,13 @@ function Changes({ application }: { application: Api["PlannedApplication"] }) {
     >
       <Warnings of={warnings} />
       {fleet?.waves.length ? <p>Sites in each wave: {fleet.waves.join(", ")}</p> : null}
-      {fleet?.leaving.length ? <p>Stopping in {some(fleet.leaving)}; the volumes stay.</p> : null}
+      {fleet?.needs_confirmation ? (
+        <Notice tone="warn">
+          These sites no longer match: {some(fleet.leaving)}. Their members run on until you prune the fleet.
+        </Notice>
+      ) : fleet?.leaving.length ? (
+        <p>Stopping in {some(fleet.leaving)}; the volumes stay.</p>
+      ) : null}
       {instances.length > 0 && (
         <Table columns={["Instance", "Would", "Cluster", "Why"]}>
           {instances.map((it) => (

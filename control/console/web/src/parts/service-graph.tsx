@@ -108,6 +108,7 @@ const TONES: Record<Api["Severity"], Tone> = { ok: "good", progressing: "busy", 
 /** The lead's verdict on a service, or its counts while that is good or only about its calls. */
 function summarise({ name, ready, wanted, completed = 0 }: Api["Service"], status: Status): [Tone, string] {
   const { code, severity = "ok" } = status.conditions?.find((it) => it.name === name) ?? {};
+  if (code === "offline") return ["warn", code];
   const tone = severity === "ok" && wanted === 0 ? "plain" : TONES[severity];
   if (code && severity !== "ok" && !["degraded", "not_measured"].includes(code)) return [tone, words(code)];
   return [tone, completed && !ready ? `${completed} completed` : `${ready} ready`];

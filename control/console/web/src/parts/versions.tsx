@@ -1,4 +1,4 @@
-import { api, body, idempotent, parts } from "../api/client";
+import { type Api, api, body, idempotent, parts } from "../api/client";
 import { SLOW_MS, usePoll } from "../api/poll";
 import { useRights } from "../session";
 import { moment } from "../text";
@@ -7,15 +7,15 @@ import { Badge, Card, Loaded, Table, type Tone } from "./basics";
 
 const TONES: Record<string, Tone> = { current: "good", updating: "busy", failed: "bad" };
 
-export function Versions({ name, generation }: { name: string; generation: number }) {
+export function Versions({ name, status }: { name: string; status: Api["ApplicationStatus"] }) {
   const path = parts(name);
-  const { changes } = useRights(name);
+  const changes = useRights(name).changes && !status.fleet;
   const history = usePoll(
     (signal, consistent) =>
       body(
         api.GET("/v1/history/{namespace}/{application}/{service}", { signal, params: { path, query: { consistent } } }),
       ),
-    [name, generation],
+    [name, status.generation],
     SLOW_MS,
   );
   return (

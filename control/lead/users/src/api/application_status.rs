@@ -16,7 +16,7 @@ use control_model::{
     placement::Measurements,
 };
 use control_planner::health::Judge;
-use control_state::{applications::AppState, base::KnowledgeBase};
+use control_state::{applications::AppState, base::KnowledgeBase, query::fleets::keeper};
 use weft_lead_access::problem::Refusal;
 use weft_lead_leader::Live;
 
@@ -74,6 +74,9 @@ pub(super) async fn application_status(
         health.retain(|it| selection.services.contains(&it.name));
         let mut status = ApplicationStatus {
             name: app.to_string(),
+            fleet: keeper(base, &app).map(|it| it.to_string()),
+            offline_since_ms: show::offline_since_ms(base, &selection.state),
+            standby_for: standby_for(base, &app),
             generation: selection.state.generation,
             wanted: counts.wanted,
             ready: counts.ready,
@@ -101,6 +104,23 @@ pub(super) async fn application_status(
     })?;
     selection.add_traffic(&scope, &live, &observed.measurements, &mut status);
     Ok(Json(status))
+}
+
+/// The services that fall back on an application, which are of its namespace. A fleet stands for its members.
+fn standby_for(base: &KnowledgeBase, app: &AppName) -> Vec<String> {
+    let mut found = BTreeSet::new();
+    for (name, state) in base.applications().iter() {
+        if name.namespace != app.namespace || name == app {
+            continue;
+        }
+        for (service, goal) in &state.spec.services {
+            if goal.fallback.as_ref().is_some_and(|it| it.is_of(app)) {
+                let owner = state.spec.fleet_name().unwrap_or_else(|| name.clone());
+                found.insert(owner.service(service));
+            }
+        }
+    }
+    found.iter().map(ToString::to_string).collect()
 }
 
 fn weights(thousandths: Weights) -> GoalWeights {

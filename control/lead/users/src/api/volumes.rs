@@ -12,7 +12,7 @@ use control_model::{
 use control_state::{
     base::KnowledgeBase,
     command::Command,
-    query::{backups, copies, data},
+    query::{backups, copies, data, fleets::keeper},
     volumes::{VolumeRecord, VolumeState},
 };
 use weft_lead_access::problem::Refusal;
@@ -84,6 +84,7 @@ fn volume(base: &KnowledgeBase, slot: &Slot, record: &VolumeRecord) -> Volume {
     Volume {
         slot: slot.to_string(),
         name: record.listed_name().to_string(),
+        fleet: keeper(base, &slot.service.app()).map(|it| it.to_string()),
         folder: base
             .applications()
             .folders()
