@@ -1,6 +1,6 @@
 //! Stories of an operator on a lab: other people's software, and the promises that Weft makes about data and updates.
 //!
-//! `servers`, `console`, `bad-day`, `projects`, `measured`, `stress`, `healthy`, `forwarders` and those of `data.rs` each have a lab to themselves, and `imports`, `hosts` and `images` follow each other in one with a registry.
+//! `servers`, `console`, `bad-day`, `console-fleet`, `projects`, `measured`, `stress`, `healthy`, `forwarders` and those of `data.rs` each have a lab to themselves, and `imports`, `hosts` and `images` follow each other in one with a registry.
 //! The others share a third, and overlap wherever they do not fail the same cluster:
 //!
 //! ```text
@@ -88,6 +88,8 @@ enum Story {
     Console,
     /// Five faults are planted, and the console leads to each.
     BadDay,
+    /// In the console, a fleet of three shops is edited, undone, cut off and deleted, also by a viewer and a deployer.
+    ConsoleFleet,
     /// Volumes, updates, jobs, spreading, names and latency limits behave as the manual says.
     Trust,
     /// PostgreSQL on a volume of its own keeps every row through a crash loop, a bad update, a drain and a reboot.
@@ -162,6 +164,9 @@ pub(crate) fn run(args: &SoftwareArgs) -> Result<()> {
                 console::show(stage, registry, script)
             }));
         }
+    }
+    if args.has(Story::ConsoleFleet) {
+        result = result.and(console::fleet(&args.lab, &binaries));
     }
     if args.has(Story::Measured) {
         result = result.and(demo::in_a_lab(

@@ -71,7 +71,7 @@ const LONG: &[&str] = &[
     "ebpf --check",
     "console keycloak",
     "compose --seeds 100",
-    "software --only bad-day",
+    "software --only bad-day,console-fleet",
     "software --only images,hosts,imports",
     "software --only trust,postgres,etcd,healthy,forwarders",
     "software --only servers,outages,measured",

@@ -15,7 +15,7 @@ import {
   follow,
   lab,
   leader,
-  logInAsViewer,
+  logInAs,
   MARKUP,
   page,
   registry,
@@ -201,7 +201,7 @@ await claim("a drain names the data that stays, and a worker's node shows its me
 });
 
 await claim("a viewer sees all that, and no button that changes it", async () => {
-  await logInAsViewer("watchman", "/ui/events");
+  await logInAs("viewer", "watchman", "/ui/events");
   await sees(/store#0: .*exited with 1.* times/);
   await audit("events");
   for (const [path, text] of [

@@ -87,9 +87,9 @@ export function switchTo(next: Page) {
 }
 
 /** Logs in by token at a lead, in a new page. */
-export async function logInAsViewer(name: string, path: string, checkForm?: () => Promise<void>) {
+export async function logInAs(access: string, name: string, path: string, checkForm?: () => Promise<void>) {
   const dir = mkdtempSync(`${tmpdir()}/weft-`);
-  weft("token", "create", name, "--access", "viewer", "--out", `${dir}/token`);
+  weft("token", "create", name, "--access", access, "--out", `${dir}/token`);
   page = await open(`https://${process.env.WEFT_LEAD?.split(":")[0]}:7445${path}`);
   await page.getByLabel("Token").fill(readFileSync(`${dir}/token`, "utf8").trim());
   rmSync(dir, { recursive: true });

@@ -17,7 +17,7 @@ import {
   lab,
   leader,
   link,
-  logInAsViewer,
+  logInAs,
   MARKUP,
   page,
   registry,
@@ -183,7 +183,7 @@ await claim("the footprint, the lists and the mesh show the application", async 
 const admin = page;
 
 await claim("a viewer logs in at a lead by token, and sees no button that changes anything", async () => {
-  await logInAsViewer("guest", `${SHOP}/web`, () => audit("login"));
+  await logInAs("viewer", "guest", `${SHOP}/web`, () => audit("login"));
   await sees("web#0", card("Instances"));
   assert.equal(await page.getByRole("main").getByRole("button").count(), 0);
   await follow("History");
