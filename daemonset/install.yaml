@@ -173,8 +173,13 @@ spec:
                   rollout:
                     description: The pace of updates.
                     properties:
+                      check:
+                        description: >-
+                          A job of this goal that runs in each site once a revision is ready there. Its
+                          failure counts against the revision.
+                        x-kubernetes-int-or-string: true
                       maxFailed:
-                        description: "The updated sites that may fail before the revision is undone: `2`, `5%`; 10% when it is left out."
+                        description: "The updated sites that may fail before the revision is undone: `2`, `5%`; 10%, and at least one, when it is left out."
                         x-kubernetes-int-or-string: true
                       waves:
                         description: >-
