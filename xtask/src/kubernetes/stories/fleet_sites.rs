@@ -1,18 +1,25 @@
 //! A fleet of both clusters by kubectl alone: each site's own pods call its member, and annotations steer the rollout.
 
+use std::time::Duration;
+
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 
 use super::{fleet::mock, goals::shows, load, pods, refuses, says};
 use crate::{
     demo::mesh::text,
-    kubernetes::{cluster::Cluster, testbed::Testbed},
+    kubernetes::{
+        cluster::{Cluster, wait},
+        testbed::Testbed,
+    },
 };
 
 const FLEET: &str = "chain";
 const CLIENT: &str = "shopper";
 /// The name of the local till in every site.
 const TILL: &str = "chain-till-balanced";
+/// A wave is judged for up to ten minutes.
+const VERDICT_TIMEOUT: Duration = Duration::from_secs(660);
 
 /// The till answers with its site and its version. Both waves wait for a promote.
 fn goal(version: &str) -> Value {
@@ -85,6 +92,12 @@ fn is_at(bed: &Testbed, revision: u64, wave: u32) -> Result<()> {
     Ok(())
 }
 
+/// Waits until the status offers to promote a wave that has passed, such as `2/1`.
+fn await_verdict(cluster: &Cluster, wave: &str) -> Result<()> {
+    let offer = format!("weft.dev/promote={wave} goes on");
+    wait(VERDICT_TIMEOUT, || shows(cluster, FLEET, &[&offer])).map(drop)
+}
+
 fn grants(bed: &Testbed) -> Result<()> {
     bed.report.step("a site's own pods are granted its member");
     bed.soon("the fleet runs in both clusters", || {
@@ -113,10 +126,10 @@ fn promotes(bed: &Testbed) -> Result<()> {
     bed.report.step("kubectl promotes");
     let (berlin, paris) = (&bed.berlin, &bed.paris);
     berlin.apply(&goal("b").to_string())?;
-    bed.soon(
+    bed.check(
         "the first wave passes, and the status says what to type",
-        || shows(berlin, FLEET, &["weft.dev/promote=2/1 goes on"]),
-    )?;
+        || await_verdict(berlin, "2/1").map(|()| ""),
+    );
     let object = berlin.get(&format!("meshapplication {FLEET}"))?;
     let message = text(&object["status"]["conditions"][0], "message");
     bed.report.say(message);
@@ -154,6 +167,7 @@ fn promotes(bed: &Testbed) -> Result<()> {
     bed.soon("the status's command begins the second wave", || {
         all_serve(bed, "b")
     })?;
+    await_verdict(berlin, "2/2")?;
     bed.soon("that one waits, although the annotation stays", waits_again)?;
     pods::restart(berlin, "deployment/weft-agent")?;
     annotate(berlin, "weft.dev/abort=3")?;
