@@ -64,9 +64,10 @@ pub(super) async fn restore(
         lead.replica
             .read(|base| base.access().secrets().get(namespace, name).is_none())
     };
-    let commands = lead.replica.read(|base| {
-        let restoring =
-            |(namespace, name, it)| super::secrets::restoring(base, (namespace, name), it);
+    let commands = lead.replica.read(|present| {
+        let restoring = |(namespace, name, it)| {
+            super::secrets::restoring((present, &base), (namespace, name), it)
+        };
         Vec::from_iter(secrets.iter().flat_map(restoring))
     });
     for commands in pieces(commands) {

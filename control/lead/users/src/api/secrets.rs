@@ -125,9 +125,26 @@ async fn check_off_hosts(
         .await
 }
 
+/// The number of a secret's value that has passed the waves, if only fleets use it. A newer one is untried, or was undone.
+fn finished_revision(base: &KnowledgeBase, namespace: &Name, name: &Name) -> Option<u32> {
+    let applications = base.applications();
+    let mut services = applications.services_of_namespace(namespace);
+    let has_other_user = services.any(|(service, it)| {
+        applications.site_of(service).is_none()
+            && it.template.runtime.secret_names().any(|it| it == name)
+    });
+    let fleets = base
+        .fleets()
+        .iter()
+        .filter(|it| it.0.namespace == *namespace && !has_other_user);
+    fleets
+        .filter_map(|(_, it)| it.revisions.get(&it.stable)?.secret_revision(name))
+        .max()
+}
+
 /// The commands that bring back the values of a backup's secret that are missing now.
 pub(super) fn restoring(
-    base: &KnowledgeBase,
+    (base, backup): (&KnowledgeBase, &KnowledgeBase),
     (namespace, name): (&Name, &Name),
     secret: &control_state::access::Secret,
 ) -> Vec<Command> {
@@ -137,7 +154,9 @@ pub(super) fn restoring(
         name: name.clone(),
         change,
     };
-    let value = secret.value.clone();
+    let finished =
+        finished_revision(backup, namespace, name).and_then(|it| secret.superseded.get(&it));
+    let value = finished.unwrap_or(&secret.value).clone();
     let first = match secret.kind {
         SecretKind::Shared => Some(command(
             namespace.clone(),
