@@ -63,6 +63,9 @@ pub struct FleetState {
     /// By site: the revision that it keeps, whatever becomes of the fleet.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub pins: BTreeMap<Name, u64>,
+    /// The highest revision of a lost history that a member had. No later one may take its number.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lost: Option<u64>,
 }
 
 /// The members that have stopped lately because their clusters no longer matched.

@@ -82,7 +82,8 @@ pub(super) fn due<'a>(
             // Going back first could start old code on migrated data.
             Some(it) if it > fleet.stable && fleet.rollout.is_some() => {
                 match fleet.revisions.get(&it)?.fate {
-                    Fate::Replaced => it,
+                    // Leads that have lost history may be in an earlier wave than the site.
+                    Fate::Replaced | Fate::RollingOut => it,
                     _ => fleet.stable,
                 }
             }

@@ -325,9 +325,14 @@ impl Access {
             return Err(invalid("secret", problem));
         }
         let shared = old.filter(|it| it.kind.is_shared());
-        let (revision, superseded) = shared
-            .map(|it| it.supersede(value, kept))
-            .unwrap_or_default();
+        // The values in `kept` are gone if the secret was deleted, and the new one takes none of their numbers.
+        let first = || {
+            (
+                kept.last().map_or(0, |it| it.saturating_add(1)),
+                BTreeMap::new(),
+            )
+        };
+        let (revision, superseded) = shared.map_or_else(first, |it| it.supersede(value, kept));
         let secret = Secret {
             revision,
             superseded,

@@ -57,16 +57,19 @@ pub(super) fn check_fleet(kb: &KnowledgeBase, spec: &Application) -> Result<(), 
     services::check_room_for(kb, added.sum())
 }
 
+/// The highest revision that any member has, which may be from a lost history.
+fn highest_revision(kb: &KnowledgeBase, name: &AppName) -> u64 {
+    let members = (kb.clusters.keys()).filter_map(|it| fleets::member(kb, name, it));
+    members.map(|it| fleets::revision_of(it)).max().unwrap_or(0)
+}
+
 /// Applying the same goal again is a new attempt for the sites that have failed or are blocked.
 pub(super) fn apply_fleet(kb: &mut KnowledgeBase, spec: &Application) -> Outcome {
     check_fleet(kb, spec)?;
     let (name, now_ms) = (&spec.name, kb.meta.log_time_ms());
-    let members = (kb.clusters.keys()).filter_map(|it| fleets::member(kb, name, it));
-    let highest = members.map(|it| fleets::revision_of(it)).max();
+    let highest = highest_revision(kb, name);
     let secrets = fleets::secret_revisions(kb, spec);
-    let mut applied = kb
-        .fleets
-        .put_goal(&kb.meta, spec, secrets, highest.unwrap_or(0));
+    let mut applied = kb.fleets.put_goal(&kb.meta, spec, secrets, highest);
     renewals::prune_secrets(kb, &name.namespace);
     let has_failed = |cluster| {
         let state = fleets::member(kb, name, cluster).map(|it| fleets::readiness(kb, it, now_ms));
@@ -135,6 +138,14 @@ pub(super) fn step(
         FleetStep::Pin(site, None) if let Some(member) = fleets::member(kb, name, site) => {
             let step = FleetStep::Pin(site.clone(), Some(fleets::revision_of(member)));
             return kb.fleets.steer(&kb.meta, name, &step);
+        }
+        FleetStep::Restart { .. } => {
+            let (before, highest) = (kb.fleets.clone(), highest_revision(kb, name));
+            kb.fleets.skip_numbers(name, highest);
+            return kb
+                .fleets
+                .steer(&kb.meta, name, step)
+                .inspect_err(|_| kb.fleets = before);
         }
         FleetStep::ForgetDepartures => {
             kb.fleets.count_departures(&kb.meta, name, None);
@@ -465,7 +476,12 @@ pub(super) fn restore_fleets(
         let present = kb.fleets.get(name).unwrap_or(fleet);
         if let Some(settings) = &mut goal.fleet {
             let values = std::mem::take(&mut settings.values);
+            // The check is one of the services, which are the backup's and those that the stable revision has added.
+            let running = present.revisions.get(&present.stable);
+            let check =
+                (settings.check.take()).or_else(|| running?.goal.fleet.as_ref()?.check.clone());
             **settings = present.settings().clone();
+            settings.check = check;
             settings.values.extend(values);
         }
         if let Some(present) = present.revisions.get(&present.stable) {

@@ -121,10 +121,14 @@ impl FleetState {
         matches!(fate, Some(Fate::Replaced | Fate::Undone(_)))
     }
 
+    fn next_number(&self) -> u64 {
+        self.newest().max(self.lost.unwrap_or(0)).saturating_add(1)
+    }
+
     /// Rolls `new` out, under a number above `highest`.
     fn begin(&mut self, new: Revision, highest: u64) {
         self.end_rollout(Fate::Replaced);
-        let number = self.newest().max(highest).saturating_add(1);
+        let number = self.next_number().max(highest.saturating_add(1));
         self.rollout = Some(Rollout {
             revision: number,
             wave: 0,
@@ -179,7 +183,7 @@ impl FleetState {
 
     /// Starts a revision in which these services resolve their tags anew, and get new instances.
     fn renew_services(&mut self, cause: String, services: &BTreeSet<Name>, now_ms: u64) {
-        let number = self.newest().saturating_add(1);
+        let number = self.next_number();
         self.renew(cause, now_ms, |new| {
             new.images.retain(|it, _| !services.contains(it));
             (new.restarts).extend(services.iter().map(|it| (it.clone(), number)));
@@ -253,6 +257,7 @@ impl Fleets {
                 generation: 1,
                 departed: None,
                 pins: BTreeMap::new(),
+                lost: None,
             };
             self.fleets.insert(goal.name.clone(), Arc::new(fleet));
             return Applied::Generation(1);
@@ -285,6 +290,17 @@ impl Fleets {
         (fleet.requested, fleet.goal) = (fleet.target(), goal);
         fleet.generation = fleet.generation.saturating_add(1);
         Applied::Changed
+    }
+
+    /// Makes the next revision's number higher than `highest`, which a member has.
+    pub(crate) fn skip_numbers(&mut self, name: &AppName, highest: u64) {
+        if let Some(fleet) = self
+            .fleets
+            .get_mut(name)
+            .filter(|it| it.next_number() <= highest)
+        {
+            Arc::make_mut(fleet).lost = Some(highest);
+        }
     }
 
     pub(crate) fn in_namespace<'a>(

@@ -4,16 +4,20 @@ use std::collections::BTreeSet;
 
 use control_model::{
     feature::Feature,
+    goal::fleet::member_name,
     image::short_name,
     name::{AppName, Name},
+    report::Phase,
     secret::Value,
 };
 
+use super::highest_revision;
 use crate::{
     access::History,
+    applications::Applications,
     apply::restarts,
     base::KnowledgeBase,
-    fleets::Revision,
+    fleets::{Fleets, Revision},
     outcome::{Applied, Outcome},
     query::fleets,
 };
@@ -28,9 +32,55 @@ fn targets<'a>(
     fleets.filter_map(|(name, it)| Some((name, it.target_revision()?)))
 }
 
+/// The numbers of a secret's values that revisions or members have. A member's may be from a lost history.
+fn numbers_in_use(
+    fleets: &Fleets,
+    applications: &Applications,
+    namespace: &Name,
+    secret: &Name,
+) -> BTreeSet<u32> {
+    let mut numbers = fleets.secret_revisions(namespace, secret);
+    for (fleet, state) in fleets.in_namespace(namespace) {
+        let members = state
+            .sites
+            .keys()
+            .filter_map(|it| applications.get(&member_name(fleet, it)));
+        let used = members
+            .flat_map(|it| it.spec.services.values())
+            .flat_map(|it| &it.runtime.secrets);
+        numbers.extend(
+            used.filter(|it| it.name == *secret)
+                .filter_map(|it| it.revision),
+        );
+    }
+    numbers
+}
+
+/// True if a secret has no shared value, and a member's instance still runs with one that was deleted.
+fn is_outlived(kb: &KnowledgeBase, namespace: &Name, name: &Name) -> bool {
+    let secret = kb.access.secrets().get(namespace, name);
+    let has_own = |site: &Name| secret.is_some_and(|it| it.sites.contains_key(site));
+    let services = kb.applications.services_of_namespace(namespace);
+    let services = services.filter(|it| fleets::keeper(kb, &it.0.app()).is_some());
+    let mut bindings = services
+        .flat_map(|it| kb.bindings.range(it.0.slots()))
+        .flat_map(|it| it.1.values());
+    secret.is_none_or(|it| !it.kind.is_shared())
+        && bindings.any(|it| {
+            it.phase == Phase::Ready
+                && !has_own(&it.cluster)
+                && it
+                    .template
+                    .runtime
+                    .secrets
+                    .iter()
+                    .any(|it| it.name == *name)
+        })
+}
+
 /// Forgets the values that no revision has any more.
 pub(super) fn prune_secrets(kb: &mut KnowledgeBase, namespace: &Name) {
-    let kept = |name: &Name| kb.fleets.secret_revisions(namespace, name);
+    let kept = |name: &Name| numbers_in_use(&kb.fleets, &kb.applications, namespace, name);
     kb.access.prune_superseded(namespace, kept);
 }
 
@@ -44,8 +94,11 @@ pub(in crate::apply) fn set_secret(
     let history = staged.cloned().and_then(|it| {
         (kb.access).staged_history(&kb.bindings, &kb.applications, (namespace, name), value, it)
     });
-    let kept = match kb.meta.supports(Feature::Renewals) {
-        true => kb.fleets.secret_revisions(namespace, name),
+    let old = kb.access.secrets().get(namespace, name);
+    let renews = kb.meta.supports(Feature::Renewals);
+    let follows_deletion = renews && staged.is_none() && is_outlived(kb, namespace, name);
+    let kept = match renews && old.is_some_and(|it| it.kind.is_shared()) || follows_deletion {
+        true => numbers_in_use(&kb.fleets, &kb.applications, namespace, name),
         false => BTreeSet::new(),
     };
     let mut applied = (kb.access).set_secret(&kb.meta, (namespace, name), value, history, &kept)?;
@@ -54,16 +107,22 @@ pub(in crate::apply) fn set_secret(
     };
     // Setting an undone value again is a new attempt.
     let behind = targets(kb, namespace).filter(|(fleet, target)| {
-        let own = target
-            .secret_revision(name)
-            .and_then(|it| secret.superseded.get(&it));
-        own.is_some_and(|it| it != value) && staged.is_none_or(|it| it.application != fleet.name)
+        let is_other = |number| {
+            secret
+                .superseded
+                .get(&number)
+                .map_or(follows_deletion, |it| it != value)
+        };
+        target.secret_revision(name).is_some_and(is_other)
+            && staged.is_none_or(|it| it.application != fleet.name)
     });
     let (behind, number) = (
         Vec::from_iter(behind.map(|it| it.0.clone())),
         secret.revision,
     );
     for fleet in behind {
+        let highest = highest_revision(kb, &fleet);
+        kb.fleets.skip_numbers(&fleet, highest);
         kb.fleets.renew_secret(&kb.meta, &fleet, (name, number));
         applied = Applied::Changed;
     }
@@ -90,15 +149,11 @@ pub(in crate::apply) fn replace_secret(
                     .access
                     .secrets()
                     .of(&service, Some(site), template)
-                    .remove(name)?;
-                let is_shared = !kb
-                    .access
-                    .secrets()
-                    .get(namespace, name)?
-                    .sites
-                    .contains_key(site);
+                    .remove(name);
+                let secret = kb.access.secrets().get(namespace, name);
+                let is_shared = secret.is_none_or(|it| !it.sites.contains_key(site));
                 let is_used = runtime.secrets.iter().any(|it| it.name == *name);
-                (had != *value && is_shared && is_used && runtime.restart.is_always())
+                (had.as_ref() != Some(value) && is_shared && is_used && runtime.restart.is_always())
                     .then_some(service)
             }));
         }
@@ -108,7 +163,7 @@ pub(in crate::apply) fn replace_secret(
     kb.access
         .prune_superseded(namespace, |it| match it == name {
             true => BTreeSet::new(),
-            false => kb.fleets.secret_revisions(namespace, it),
+            false => numbers_in_use(&kb.fleets, &kb.applications, namespace, it),
         });
     for service in &outdated {
         restarts::restart(kb, service)?;
@@ -143,6 +198,8 @@ pub(in crate::apply) fn push_image(
         )
     });
     for (fleet, services) in Vec::from_iter(behind.filter(|it| !it.1.is_empty())) {
+        let highest = highest_revision(kb, &fleet);
+        kb.fleets.skip_numbers(&fleet, highest);
         kb.fleets.renew_image(&kb.meta, &fleet, &tag, &services);
         applied = Applied::Changed;
     }
