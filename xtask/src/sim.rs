@@ -21,7 +21,7 @@ pub(crate) struct SimArgs {
     /// The first of them.
     #[arg(long, default_value_t = 0)]
     from: u64,
-    /// The scenario: leads, rot, mesh, returns, workers, takeover, users, twins or liar. By default each seed picks one of the first seven.
+    /// The scenario: leads, rot, mesh, returns, workers, takeover, users, twins, liar or fleets. By default each seed picks one of the first seven.
     #[arg(long)]
     profile: Option<String>,
     /// Runs this seed only, and prints what happens; with RUST_LOG also what leads and agents log.

@@ -14,7 +14,7 @@ use std::{
 
 use anyhow::{Context, Result, ensure};
 
-use self::bugs::{OF_MACHINES, OF_USERS};
+use self::bugs::{OF_FLEETS, OF_MACHINES, OF_USERS};
 use crate::{build, checkout::Checkout};
 
 /// Names the bug that is on.
@@ -30,7 +30,7 @@ type Bug = (
 /// The files below `root` that change, with all bugs in them.
 fn plant(root: &Path) -> Result<BTreeMap<&'static str, String>> {
     let mut files = BTreeMap::new();
-    for (name, edits) in OF_MACHINES.iter().chain(OF_USERS) {
+    for (name, edits) in OF_MACHINES.iter().chain(OF_USERS).chain(OF_FLEETS) {
         let on = format!(
             "({{ static ON: std::sync::OnceLock<bool> = std::sync::OnceLock::new(); \
              *ON.get_or_init(|| std::env::var({SWITCH:?}).is_ok_and(|it| it == {name:?})) }})"
@@ -55,7 +55,13 @@ fn plant(root: &Path) -> Result<BTreeMap<&'static str, String>> {
 
 /// Runs `simulation` with each of these bugs until a seed finds it.
 pub(super) fn find(names: &[String], simulation: impl Fn() -> Command) -> Result<()> {
-    let known = Vec::from_iter(OF_MACHINES.iter().chain(OF_USERS).map(|it| it.0));
+    let known = Vec::from_iter(
+        OF_MACHINES
+            .iter()
+            .chain(OF_USERS)
+            .chain(OF_FLEETS)
+            .map(|it| it.0),
+    );
     let is_of_users = |name: &str| OF_USERS.iter().any(|it| it.0 == name);
     if let Some(name) = names
         .iter()
@@ -81,6 +87,12 @@ pub(super) fn find(names: &[String], simulation: impl Fn() -> Command) -> Result
             // A separate target directory: cargo would mistake the buggy crates for the real ones.
             .env("CARGO_TARGET_DIR", folder.join("target"))
             .envs(is_of_users(name).then_some(("WEFT_SIM_PROFILE", "users")))
+            .envs(
+                OF_FLEETS
+                    .iter()
+                    .any(|it| it.0 == name)
+                    .then_some(("WEFT_SIM_PROFILE", "fleets")),
+            )
             .envs([("WEFT_SIM_FIRST", "1"), (SWITCH, name)]);
         if !fails(simulation)? {
             missed.push(name);

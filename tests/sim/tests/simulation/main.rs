@@ -57,7 +57,7 @@ use weft_rig::random;
 use crate::{
     run::{Profile, Report, run},
     trace::Trace,
-    users::{generate, liar, shrink::shrink, story::Story},
+    users::{generate, liar, rollouts, shrink::shrink, story::Story},
 };
 
 /// Seeds in an ordinary test run.
@@ -85,6 +85,8 @@ const FOUND: &str = "WEFT_SIM_FOUND";
 const USER_SEEDS: u64 = 12;
 /// The seeds of the profile `liar` in an ordinary test run.
 const LIAR_SEEDS: u64 = 4;
+/// The seeds of the profile `fleets` in an ordinary test run.
+const FLEET_SEEDS: [u64; 2] = [0, 1];
 /// The failing stories of one run that are shrunk.
 const MAX_SHRUNK: usize = 3;
 
@@ -104,6 +106,16 @@ fn profile_of(seed: u64) -> Profile {
     }
 }
 
+/// `None` unless the seed's profile has a user.
+fn story_of(seed: u64) -> Option<Story> {
+    match profile_of(seed) {
+        Profile::Users => Some(generate::story(seed)),
+        Profile::Liar => Some(liar::story(seed)),
+        Profile::Fleets => Some(rollouts::generate::story(seed)),
+        _ => None,
+    }
+}
+
 /// Runs a seed in this process.
 fn play(seed: u64, trace: Trace) -> Report {
     let (sender, report) = mpsc::channel();
@@ -112,11 +124,7 @@ fn play(seed: u64, trace: Trace) -> Report {
     }));
     let story = match std::env::var(STORY) {
         Ok(text) => Some(text.parse::<Story>().expect("a story has numbers")),
-        Err(_) => match profile_of(seed) {
-            Profile::Users => Some(generate::story(seed)),
-            Profile::Liar => Some(liar::story(seed)),
-            _ => None,
-        },
+        Err(_) => story_of(seed),
     };
     // The hosts sync each record of a volume, which costs nothing in memory.
     let disks = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir());
@@ -222,12 +230,13 @@ fn play_all(seeds: Range<u64>) -> (u64, u64) {
     let transfers: u64 = reports.iter().map(|(_, report)| report.transfers).sum();
     let withheld: u64 = reports.iter().map(|(_, report)| report.withheld).sum();
     let confined: u64 = reports.iter().map(|(_, report)| report.confined).sum();
+    let passes: u64 = reports.iter().map(|(_, report)| report.passes).sum();
     let moved: u64 = reports.iter().map(|(_, report)| report.failovers.0).sum();
     let offline: u64 = reports.iter().map(|(_, report)| report.failovers.1).sum();
     println!(
         "{} seeds in {:?}, {:.2} s of a processor each: {answered} operations answered, {unanswered} not, {returns} clusters lost and \
          returned, {replaced} leads with damaged data replaced, {moved} instances of dead hosts moved ({offline} without leads), {takeovers} agents replaced, {transfers} volumes moved, \
-         {withheld} orders without their secrets, {confined} answers to restricted deployers",
+         {withheld} orders without their secrets, {confined} answers to restricted deployers, {passes} waves passed on their calls",
         reports.len(),
         began.elapsed(),
         processor_time() / reports.len() as f64
@@ -236,7 +245,7 @@ fn play_all(seeds: Range<u64>) -> (u64, u64) {
         .iter()
         .filter_map(|(seed, it)| Some((*seed, it.broken.as_ref()?)));
     for (seed, violation) in failing
-        .filter(|it| profile_of(it.0) == Profile::Users)
+        .filter(|it| matches!(profile_of(it.0), Profile::Users | Profile::Fleets))
         .take(MAX_SHRUNK)
     {
         keep(seed, violation);
@@ -255,10 +264,13 @@ fn play_all(seeds: Range<u64>) -> (u64, u64) {
 
 /// Shrinks a seed's story, and writes it to the folder of findings.
 fn keep(seed: u64, violation: &str) {
-    let Some(folder) = std::env::var_os(FOUND).map(PathBuf::from) else {
+    let Some((folder, story)) = std::env::var_os(FOUND)
+        .map(PathBuf::from)
+        .zip(story_of(seed))
+    else {
         return;
     };
-    let (story, violation) = shrink(generate::story(seed), violation, |it| play_story(it).broken);
+    let (story, violation) = shrink(story, violation, |it| play_story(it).broken);
     let (file, text) = (
         folder.join(format!("{seed}.story")),
         format!("# {violation}\n{story}"),
@@ -280,6 +292,18 @@ fn generated_users_find_no_fault() {
     }
     assert!(reports.iter().any(|it| it.takeovers > 0) && reports.iter().any(|it| it.transfers > 0));
     assert!(reports.iter().any(|it| it.withheld > 0) && reports.iter().any(|it| it.confined > 0));
+}
+
+#[test]
+fn a_fleet_changes_only_through_waves_that_pass_on_evidence() {
+    for seed in FLEET_SEEDS {
+        let report = play_story(&rollouts::generate::story(seed));
+        assert_eq!(
+            report.broken, None,
+            "cargo xtask sim --profile fleets --seed {seed}"
+        );
+        assert!(report.passes > 0, "seed {seed} passes no wave on its calls");
+    }
 }
 
 #[test]

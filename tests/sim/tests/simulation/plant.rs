@@ -35,6 +35,7 @@ use control_model::{
     publish::Publication,
     volume::VolumeId,
 };
+use netmanager_api::stream::NodeTraffic;
 use tokio::sync::{mpsc, watch};
 use weft_agent::event;
 use weft_agent_driver::{
@@ -289,6 +290,13 @@ impl Plant {
 
     pub(crate) fn list_volumes(&self) {
         self.inner().volumes.send_replace(Some([].into()));
+    }
+
+    /// Sets the calls that its first node reports from now on.
+    pub(crate) fn report_traffic(&self, traffic: NodeTraffic) {
+        if let Some(node) = self.inner().nodes.values_mut().next() {
+            node.traffic = Some(traffic);
+        }
     }
 
     /// The agent has lost its session and its orders.

@@ -60,6 +60,8 @@ pub(crate) enum Profile {
     Users,
     /// One limited cluster whose agent [lies](crate::users::liar).
     Liar,
+    /// A user who [changes a fleet](crate::users::rollouts).
+    Fleets,
 }
 
 impl Profile {
@@ -81,9 +83,12 @@ impl Profile {
         match self {
             Self::Leads | Self::Rot => 1_500..7_500,
             Self::Mesh | Self::Twins => 8_000..40_000,
-            Self::Returns | Self::Workers | Self::Takeover | Self::Users | Self::Liar => {
-                8_000..55_000
-            }
+            Self::Returns
+            | Self::Workers
+            | Self::Takeover
+            | Self::Users
+            | Self::Liar
+            | Self::Fleets => 8_000..55_000,
         }
     }
 
@@ -91,7 +96,7 @@ impl Profile {
         match self {
             Self::Leads | Self::Rot => 0,
             Self::Mesh | Self::Returns | Self::Twins => CLUSTERS,
-            Self::Workers | Self::Takeover | Self::Users | Self::Liar => 2,
+            Self::Workers | Self::Takeover | Self::Users | Self::Liar | Self::Fleets => 2,
         }
     }
 
@@ -127,7 +132,7 @@ impl Profile {
                 faults::join(&mut plan, faults::at_agents(random, hosts, &span));
                 plan
             }
-            Self::Users | Self::Liar => Plan::new(),
+            Self::Users | Self::Liar | Self::Fleets => Plan::new(),
             Self::Workers => faults::at_workers(random, hosts, &span),
             Self::Takeover => takeover::faults(random, LEADS, &span),
             Self::Twins => faults::twins(random, CLUSTERS, &span),
@@ -159,8 +164,9 @@ impl std::str::FromStr for Profile {
             "takeover" => Ok(Self::Takeover),
             "users" => Ok(Self::Users),
             "liar" => Ok(Self::Liar),
+            "fleets" => Ok(Self::Fleets),
             other => Err(format!(
-                "{other:?} is no profile: leads, rot, mesh, returns, twins, workers, takeover, users or liar"
+                "{other:?} is no profile: leads, rot, mesh, returns, twins, workers, takeover, users, liar or fleets"
             )),
         }
     }
@@ -188,6 +194,8 @@ pub(crate) struct Report {
     pub(crate) withheld: u64,
     /// Answers to deployers of restricted namespaces.
     pub(crate) confined: u64,
+    /// Waves that passed on their calls.
+    pub(crate) passes: u64,
 }
 
 /// Prefix of a report line.
@@ -206,12 +214,13 @@ impl fmt::Display for Report {
             transfers,
             withheld,
             confined,
+            passes,
             ..
         } = self;
         let broken = self.broken.as_deref().unwrap_or_default();
         write!(
             f,
-            "{REPORT}{hash:016x} {answered} {unanswered} {returns} {replaced} {moved} {offline} {takeovers} {transfers} {withheld} {confined} {broken}"
+            "{REPORT}{hash:016x} {answered} {unanswered} {returns} {replaced} {moved} {offline} {takeovers} {transfers} {withheld} {confined} {passes} {broken}"
         )
     }
 }
@@ -219,7 +228,7 @@ impl fmt::Display for Report {
 impl Report {
     /// Parses the `Display` form.
     pub(crate) fn parse(line: &str) -> Option<Self> {
-        let mut parts = line.strip_prefix(REPORT)?.splitn(12, ' ');
+        let mut parts = line.strip_prefix(REPORT)?.splitn(13, ' ');
         Some(Self {
             hash: u64::from_str_radix(parts.next()?, 16).ok()?,
             answered: parts.next()?.parse().ok()?,
@@ -231,6 +240,7 @@ impl Report {
             transfers: parts.next()?.parse().ok()?,
             withheld: parts.next()?.parse().ok()?,
             confined: parts.next()?.parse().ok()?,
+            passes: parts.next()?.parse().ok()?,
             broken: Some(parts.next()?.to_owned()).filter(|it| !it.is_empty()),
         })
     }
@@ -385,7 +395,8 @@ impl Simulation {
             | Profile::Workers
             | Profile::Takeover
             | Profile::Users
-            | Profile::Liar => (5, end / 5),
+            | Profile::Liar
+            | Profile::Fleets => (5, end / 5),
         };
         for number in 0..4 {
             let client = self.client(number);

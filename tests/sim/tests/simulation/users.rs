@@ -23,6 +23,7 @@ mod mesh;
 mod movers;
 mod promises;
 mod reads;
+pub(crate) mod rollouts;
 mod secrets;
 mod session;
 mod settle;
@@ -43,6 +44,7 @@ pub(crate) fn run(story: &Story, trace: &Trace) -> Report {
     let mut session = Session::new(Mesh::new(story, trace.clone()));
     let played = match liar::has_liar(story) {
         true => liar::play(&mut session.mesh, story),
+        false if rollouts::is_of_fleets(story) => rollouts::play(&mut session.mesh, story),
         false => session.play(story),
     };
     let broken = played.err().map(|it| it.replace('\n', " "));
@@ -58,6 +60,7 @@ pub(crate) fn run(story: &Story, trace: &Trace) -> Report {
         transfers: mesh.movers.committed.len() as u64,
         withheld: mesh.secrets.withheld,
         confined: session.confined,
+        passes: mesh.rollouts.as_ref().map_or(0, |it| it.passes()),
         ..Report::default()
     }
 }

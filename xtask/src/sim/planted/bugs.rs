@@ -54,3 +54,12 @@ pub(super) const OF_USERS: &[Bug] = &[
     ("placeholder", &[("control/agent/src/reconcile/eligibility.rs", "run.env.get(\"WEFT_CLUSTER\")", "$0.filter(|_| !$on)")]),
     ("blamed-update", &[("control/core/planner/src/plan/updates.rs", "binding.node.is_empty() && data::node_data_wait(kb, &slot).is_some()", "!$on && $0")]),
 ];
+
+/// One bug for each oracle of the profile `fleets`.
+#[rustfmt::skip]
+pub(super) const OF_FLEETS: &[Bug] = &[
+    // A secret's new value starts no revision.
+    ("secret-bypass", &[("control/core/state/src/apply/fleets/renewals.rs", "let renews = kb.meta.supports(Feature::Renewals)", "$0 && !$on")]),
+    // The judge sees no failures.
+    ("blind-judge", &[("control/core/planner/src/fleets/judge/window.rs", "count(sample.milli_failures_s)", "(if $on { 0.0 } else { $0 })")]),
+];

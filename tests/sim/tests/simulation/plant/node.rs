@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, net::Ipv6Addr, sync::Arc};
 
 use control_model::{fake_cluster, name::InstanceId};
 use netmanager_api::{
-    stream::{DrainingFlows, FromNode, Hello, Measured},
+    stream::{DrainingFlows, FromNode, Hello, Measured, NodeTraffic},
     table::Table,
 };
 use tokio::sync::{mpsc, watch};
@@ -68,6 +68,8 @@ pub(super) struct Node {
     model: fake_cluster::Node,
     reported_endpoints: Option<BTreeMap<InstanceId, u32>>,
     measured_at: u64,
+    /// `None` unless the story has calls.
+    pub(super) traffic: Option<NodeTraffic>,
     /// Until when draining backends have flows.
     flows: BTreeMap<InstanceId, u64>,
 }
@@ -88,6 +90,10 @@ impl Node {
 
     pub(super) fn address(&self, id: &InstanceId) -> Option<Ipv6Addr> {
         self.model.address(id)
+    }
+
+    pub(super) fn endpoint(&self, id: &InstanceId) -> Option<u32> {
+        self.model.endpoints.get(id).copied()
     }
 
     pub(super) fn is_connected(&self) -> bool {
@@ -180,7 +186,8 @@ impl Node {
             self.reported_endpoints = Some(self.model.endpoints.clone());
             around.say(name, stream, endpoints(&self.model));
         }
-        if around.now >= self.measured_at + MEASURES {
+        // Stories with calls are long, and each report wakes the agent.
+        if around.now >= self.measured_at + MEASURES * (1 + u64::from(self.traffic.is_some())) {
             self.measured_at = around.now;
             let measured = self.measure(around);
             around.say(name, stream, FromNode::Measured(measured));
@@ -188,7 +195,10 @@ impl Node {
     }
 
     fn measure(&mut self, around: &mut NodeContext<'_>) -> Measured {
-        let mut measured = Measured::default();
+        let mut measured = Measured {
+            traffic: self.traffic.clone(),
+            ..Measured::default()
+        };
         let probing = self.model.report.reached.iter();
         let reached = probing.filter(|id| around.serving.contains(id));
         measured.reached.extend(reached.map(instance_ref));

@@ -36,6 +36,7 @@ pub(crate) struct ProcessView {
     /// Tells the successive processes of an instance apart.
     pub(crate) life: u64,
     pub(crate) addr6: Option<Ipv6Addr>,
+    pub(crate) endpoint: Option<u32>,
     pub(crate) accepts: bool,
     pub(crate) is_ending: bool,
     pub(crate) program: Program,
@@ -97,6 +98,7 @@ impl Plant {
                 host,
                 life: it.lives,
                 addr6: inner.nodes.get(&it.node)?.address(id),
+                endpoint: inner.nodes.get(&it.node)?.endpoint(id),
                 accepts: process.answers_at <= inner.now,
                 is_ending: process.ends_at.is_some(),
                 program: Program::of(&it.run),

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use super::fleets::FLEET;
 
 /// The options that take a value.
-const VALUED: [&str; 13] = [
+const VALUED: [&str; 15] = [
     "--to",
     "--copy",
     "--to-revision",
@@ -20,6 +20,8 @@ const VALUED: [&str; 13] = [
     "--labels",
     "--unset",
     "--value",
+    "--label",
+    "--unset-value",
 ];
 
 /// The facts among the options of `weft cluster set`, as the API takes them.
@@ -35,6 +37,14 @@ pub(super) fn facts<'a>(options: impl Iterator<Item = (&'a str, &'a str)>) -> Va
         Some((&option[2..], value))
     });
     facts.collect()
+}
+
+/// `KEY=TEXT` or `KEY-`, as the API takes it.
+fn assignment(text: &str) -> Option<Value> {
+    Some(match text.split_once('=') {
+        Some((key, value)) => json!({ key: value }),
+        None => json!({ text.strip_suffix('-')?: null }),
+    })
 }
 
 #[derive(Clone, Debug)]
@@ -87,11 +97,12 @@ impl Command {
             [_, .., object] => object.to_owned(),
             _ => return None,
         };
-        let length = if words.len() == 3 && words[0] != "scale" || words[0] == "lead" {
-            2
-        } else {
-            1
-        };
+        let length =
+            if words.len() == 3 && words[0] != "scale" || ["lead", "rollout"].contains(&words[0]) {
+                2
+            } else {
+                1
+            };
         let mut command = Self {
             line: line.to_owned(),
             verb: words[..length].join(" "),
@@ -150,6 +161,9 @@ impl Command {
             Some(cluster) => format!("secrets/{object}/clusters/{cluster}"),
             None => format!("secrets/{object}"),
         };
+        let revision = self
+            .option("--to-revision")
+            .and_then(|it| it.parse::<u64>().ok());
         let migration = |mut fields: Value| {
             (fields["slot"], fields["to"]) = (
                 self.slot()?.into(),
@@ -168,6 +182,10 @@ impl Command {
                 )
             }
             "delete" => delete(format!("applications/{object}")),
+            "restart" if self.application() == FLEET => post(
+                format!("fleets/{FLEET}/rollout"),
+                json!({ "action": "restart", "service": object.split('/').nth(2), "now": self.has("--now") }),
+            ),
             "restart" => post(format!("services/{object}/restart"), Value::Null),
             "scale" => post(
                 format!("services/{object}/scale"),
@@ -181,16 +199,21 @@ impl Command {
                 format!("fleets/{object}/rollout"),
                 json!({ "action": words[1] }),
             ),
-            "cluster set" if self.has("--value") => {
-                let (key, value) = self.option("--value")?.split_once('=')?;
-                post(
-                    format!("clusters/{object}/values"),
-                    json!({ "values": { key: value } }),
-                )
-            }
+            "rollout pin" | "rollout release" => post(
+                format!("fleets/{}/rollout", words[2]),
+                json!({ "action": words[1], "site": object, "revision": revision }),
+            ),
+            "cluster set" if let Some(key) = self.option("--unset-value") => post(
+                format!("clusters/{object}/values"),
+                json!({ "values": { key: null } }),
+            ),
+            "cluster set" if self.has("--value") => post(
+                format!("clusters/{object}/values"),
+                json!({ "values": assignment(self.option("--value")?)? }),
+            ),
             "rollback" => post(
                 format!("services/{object}/rollback"),
-                json!({ "revision": self.option("--to-revision").and_then(|it| it.parse::<u64>().ok()) }),
+                json!({ "revision": revision }),
             ),
             "migrate" if self.has("--cancel") => self
                 .slot()
@@ -218,9 +241,10 @@ impl Command {
             "cluster set" => {
                 let set = facts(self.options.iter().map(|it| (&*it.0, &*it.1)));
                 let unset = Vec::from_iter(self.option("--unset"));
+                let labels = self.option("--label").map_or(Some(json!({})), assignment)?;
                 post(
                     format!("clusters/{object}/facts"),
-                    json!({ "set": set, "unset": unset, "yes": true }),
+                    json!({ "set": set, "unset": unset, "labels": labels, "yes": self.has("--yes") }),
                 )
             }
             "cluster undrain" => delete(format!("clusters/{object}/drain")),
@@ -234,8 +258,14 @@ impl Command {
             ),
             "node undrain" => delete(format!("nodes/{object}/drain")),
             "node remove" => delete(format!("nodes/{object}?abandon_data={abandon}")),
-            // The session adds the value.
-            "secret set" => post(secret, Value::Null),
+            // `--value` stands for the standard input. Without it, the session adds one.
+            "secret set" => (
+                Method::POST,
+                secret + if self.has("--now") { "?now=true" } else { "" },
+                self.option("--value").unwrap_or_default().to_owned(),
+            ),
+            // The user adds the digest.
+            "image push" => post("images/shop".to_owned(), Value::Null),
             "secret delete" => delete(secret),
 
             "quota set" => post(

@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, sync::LazyLock};
 
 use serde_json::Value;
 
-use super::{command::Command, generate, reads::OPENAPI};
+use super::{command::Command, generate, reads::OPENAPI, rollouts};
 
 const SCHEMA: &str = include_str!("../../../../../docs/goal-file.schema.json");
 
@@ -33,10 +33,7 @@ const EXCUSED_FIELDS: &[(&[&str], &str)] = &[
 const EXCUSED_ROUTES: &[(&[&str], &str)] = &[
     (&["DELETE /v1/lost-history"], "it only ends a finding"),
     (&["POST /v1/grants/{namespace}/{grant}", "DELETE /v1/grants/{namespace}/{grant}"], "only an admin applies goals here"),
-    (&[
-        "POST /v1/secrets/{namespace}/{name}/generate", "POST /v1/secrets/{namespace}/{name}/clusters/{site}",
-        "DELETE /v1/secrets/{namespace}/{name}/clusters/{site}",
-    ], "the oracle `secrets` knows only a namespace's values; the profile `liar` sets those of sites"),
+    (&["POST /v1/secrets/{namespace}/{name}/generate"], "the oracles know a value only if a user has typed it"),
     (&["POST /v1/plan"], "the oracle `plan` calls it whenever the mesh settles"),
     (&["POST /v1/leads", "DELETE /v1/leads/{name}", "POST /v1/leads/{name}/drain"], "the profile `rot` changes the group, below the API"),
     (&[
@@ -45,12 +42,16 @@ const EXCUSED_ROUTES: &[(&[&str], &str)] = &[
         "DELETE /v1/tokens/{name}", "POST /v1/join-strings/{name}", "DELETE /v1/join-strings/{name}",
     ], "hosts and users have their credentials from the start"),
     (&["POST /v1/exec/{namespace}/{application}/{service}/{instance}", "POST /v1/port-forward/{namespace}/{application}/{service}/{port}", "POST /v1/convert"], "they change nothing in the mesh"),
-    (&["POST /v1/images/{namespace}", "POST /v1/uploads/{namespace}/{digest}"], "the leads' store of uploads is not simulated"),
+    (&["POST /v1/uploads/{namespace}/{digest}"], "the leads' store of uploads is not simulated"),
 ];
 
 fn commands() -> impl Iterator<Item = Command> {
-    static STEPS: LazyLock<Vec<String>> =
-        LazyLock::new(|| Vec::from_iter((0..1_000).flat_map(|seed| generate::story(seed).steps)));
+    static STEPS: LazyLock<Vec<String>> = LazyLock::new(|| {
+        let stories = (0..1_000)
+            .map(generate::story)
+            .chain((0..100).map(rollouts::generate::story));
+        stories.flat_map(|it| it.steps).collect()
+    });
     STEPS.iter().filter_map(|it| Command::parse(it))
 }
 

@@ -16,8 +16,16 @@ use serde::de::DeserializeOwned;
 use tokio::time::timeout;
 
 use super::{
-    Checked, data::DataOracle, faults::Faults, liar::LiarOracle, movers::Movers,
-    secrets::SecretOracle, starts::StartOracle, story::Story, traffic::TrafficOracle,
+    Checked,
+    data::DataOracle,
+    faults::Faults,
+    liar::LiarOracle,
+    movers::Movers,
+    rollouts::{Rollouts, is_of_fleets},
+    secrets::SecretOracle,
+    starts::StartOracle,
+    story::Story,
+    traffic::TrafficOracle,
 };
 use crate::{
     agent::{AgentHost, AgentPosition, Delivery},
@@ -35,6 +43,8 @@ use crate::{
 
 /// The latency between hosts, milliseconds. Several leads need a shorter one for their heartbeats.
 const HOPS: [u64; 2] = [40, 20];
+/// The same in the profile `fleets`, whose stories are long and have no oracle on short times.
+const FLEET_HOPS: [u64; 2] = [200, 50];
 /// The CLI's timeout per lead.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
 /// The time for which a user repeats a request that no lead answers, milliseconds.
@@ -55,6 +65,7 @@ pub(super) struct Mesh {
     pub(super) starts: StartOracle,
     pub(super) secrets: SecretOracle,
     pub(super) liar: Option<LiarOracle>,
+    pub(super) rollouts: Option<Box<Rollouts>>,
     deliveries: mpsc::Receiver<Delivery>,
     client: ClientHost,
     requests: u64,
@@ -78,8 +89,13 @@ pub(super) type Reply = Result<Bytes, String>;
 impl Mesh {
     pub(super) fn new(story: &Story, trace: Trace) -> Self {
         let mut random = Random::new(story.seed);
+        let hops = if is_of_fleets(story) {
+            FLEET_HOPS
+        } else {
+            HOPS
+        };
         let network = Network::new(
-            HOPS[usize::from(story.leads > 1)],
+            hops[usize::from(story.leads > 1)],
             random.fork(),
             trace.without_printing(),
         );
@@ -138,6 +154,7 @@ impl Mesh {
             starts: StartOracle::default(),
             secrets: SecretOracle::default(),
             liar: None,
+            rollouts: None,
             deliveries,
             requests: 0,
             serving: Serving::new(),
@@ -182,6 +199,7 @@ impl Mesh {
         for delivery in self.deliveries.try_iter() {
             match self.liar {
                 Some(_) => super::liar::check_orders(&delivery, &self.site)?,
+                None if self.rollouts.is_some() => {}
                 None => self.secrets.check(&delivery)?,
             }
         }
@@ -192,6 +210,11 @@ impl Mesh {
             .fold(has_struck, |any, it| it.plant.has_changed() || any);
         if has_changed {
             self.refresh()?;
+        }
+        if let Some(mut rollouts) = self.rollouts.take() {
+            let checked = rollouts.step(self, has_changed);
+            self.rollouts = Some(rollouts);
+            checked?;
         }
         let is_calm = self.faults.is_calm(self.now);
         self.traffic.check(self.now, is_calm)?;

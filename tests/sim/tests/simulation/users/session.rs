@@ -194,6 +194,8 @@ impl Session {
         }
         let body = match (command.verb.as_str(), command.object.split_once('/')) {
             ("secret set", Some((namespace, _))) => self.mesh.secrets.new_value(namespace),
+            // This user confirms whatever stops a member.
+            ("cluster set", _) => command.body.replace(r#""yes":false"#, r#""yes":true"#),
             _ => command.body.clone(),
         };
         let reply = self.mesh.ask(&command.method, &command.path, &body)?;

@@ -88,7 +88,7 @@ fn parts(story: &Story) -> BTreeSet<(String, String)> {
                 .flat_map(|it| it.keys().map(String::as_str));
             let fields = fields.filter(|it| {
                 ![
-                    "name", "image", "command", "env", "ports", "services", "grants",
+                    "name", "image", "command", "env", "ports", "services", "grants", "fleet",
                 ]
                 .contains(it)
             });
