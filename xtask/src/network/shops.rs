@@ -314,7 +314,7 @@ impl Story<'_> {
                     &["1 blocked", "127.0.0.1 is a loopback address"],
                 )?;
                 says(
-                    &self.weft("get application default/print-graz -o yaml")?,
+                    &self.weft("get application default/print-graz -o goal")?,
                     &["192.168.77.1"],
                 )
             },

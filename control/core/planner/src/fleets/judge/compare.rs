@@ -12,6 +12,8 @@ const FAILURE_LIMIT: f64 = 0.025;
 /// Calls count as slower from twice their time and this, below which a busy host makes the difference.
 const SLACK_US: f64 = 2_000.0;
 
+/// One overloaded host can add this much to a call, so a smaller delay in one site only holds a wave.
+const BUSY_HOST_US: f64 = 10_000.0;
 /// A larger site weighs no more than this many calls.
 const MAX_WEIGHT: f64 = 500.0;
 /// A wave's calls count only once its sites are ready, so trouble that begins meanwhile weighs more in them than elsewhere.
@@ -216,8 +218,15 @@ pub(super) fn compare<'a>(metric: Metric, wave: &Sites<'a>, others: &Sites<'_>) 
             .iter()
             .filter_map(|it| levels(it.1))
             .any(|it| it.before.is_some() && !it.had_incident);
+    let is_slight = |it: Levels| {
+        it.before
+            .is_some_and(|before| it.after.value - before.value < BUSY_HOST_US)
+    };
+    let may_be_load = metric == Metric::Time
+        && worse.len() < 2
+        && wave.iter().filter_map(|it| levels(it.1)).all(is_slight);
     let finding = match are_many || is_broad {
-        true if others.is_empty() || !has_standard => Finding::Unexplained,
+        true if others.is_empty() || !has_standard || may_be_load => Finding::Unexplained,
         true => Finding::Worse,
         false if troubled > 0.1 => Finding::Sound,
         false if whole.exceeds(SUSPECT) => Finding::Suspect,
