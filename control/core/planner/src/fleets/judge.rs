@@ -241,7 +241,10 @@ impl CallJudge {
             let is_open = it.after.calls < enough || samples < WATCH_SAMPLES;
             is_open && expected.max(it.before.calls) >= USEFUL_CALLS
         };
+        // A leader without earlier figures needs some samples to call refusals a surge.
+        let mut refusals = trial.wave.iter().filter_map(|it| self.refusals.get(*it));
         let is_open = own.clone().any(may_learn)
+            || samples < WATCH_SAMPLES && refusals.any(|it| it.idle == 0)
             || reports.iter().any(|it| {
                 it.finding().max(it.volume.finding) >= Finding::Doubtful
                     || samples < WATCH_SAMPLES && it.before.calls >= SITE_CALLS

@@ -82,8 +82,9 @@ pub(super) fn due<'a>(
             // Going back first could start old code on migrated data.
             Some(it) if it > fleet.stable && fleet.rollout.is_some() => {
                 match fleet.revisions.get(&it)?.fate {
-                    // Leads that have lost history may be in an earlier wave than the site.
-                    Fate::Replaced | Fate::RollingOut => it,
+                    Fate::Replaced => it,
+                    // It is from a lost history, and may be another revision of the same number. The site awaits its wave.
+                    Fate::RollingOut => return None,
                     _ => fleet.stable,
                 }
             }
@@ -129,12 +130,15 @@ fn entrants<'a>(kb: &'a KnowledgeBase, fleet: &'a FleetState, now_ms: u64) -> BT
     let (mut all, mut updated) = (0, 0);
     for (name, cluster) in fleets::matching(kb, &fleet.goal) {
         all += 1;
+        let member = fleets::member(kb, &fleet.goal.name, name);
         match fleet.sites.get(name) {
-            _ if fleet.pins.contains_key(name) => {}
+            // It keeps a revision that the leads have lost.
+            _ if member.is_some_and(|it| fleets::revision_of(it) > fleet.newest()) => {}
+
             Some(it) if it.revision == rollout.revision => {
                 updated += usize::from(it.refusal.is_none());
             }
-            Some(_) if kb.clusters().is_lost(name) => {}
+            Some(_) if kb.clusters().is_lost(name) || fleet.pins.contains_key(name) => {}
             Some(_) if selects(begun, cluster) => _ = entrants.insert(name),
             Some(_) if !selects(later, cluster) => others.push(name),
             _ => {}

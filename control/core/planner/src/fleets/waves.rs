@@ -245,11 +245,8 @@ impl Watch {
         let number = rollout.wave + 1;
         let (leaving, staying): (Vec<_>, Vec<_>) =
             sites.iter().partition(|it| it.state == SiteState::Leaving);
-        // A site that is pinned to the revision is on the user's own trial.
-        let is_judged = |it: &&SiteView<'_>| fleet.pins.get(it.cluster) != Some(&rollout.revision);
         let (updated, old): (Vec<_>, Vec<_>) = staying
             .into_iter()
-            .filter(is_judged)
             .partition(|it| it.revision == Some(rollout.revision));
         if let Some(decision) = failure(fleet, number, &updated, &old) {
             return (decision, false);
@@ -260,6 +257,17 @@ impl Watch {
             .partition(|it| it.wave == Some(rollout.wave));
         let readiness = await_readiness(fleet, &wave, &updated, now_ms);
         self.ready_samples += u32::from(readiness == Ok(true));
+        // The sites of a wave that was promoted without a verdict may share the revision's fault.
+        let is_promoted = |wave| {
+            let verdict = fleet
+                .target_revision()
+                .and_then(|it| it.verdicts.get(&wave));
+            verdict.is_some_and(|it| it.basis == Basis::User)
+        };
+        let proven = earlier
+            .iter()
+            .filter(|it| !it.wave.is_some_and(is_promoted));
+        let proven = Vec::from_iter(proven.copied());
         // The sites on the old revision are the first witness.
         let others = Some(serving(&old)).filter(|it| !it.is_empty());
         let services = fleet
@@ -268,7 +276,7 @@ impl Watch {
             .flat_map(|it| it.goal.services.keys());
         let trial = Trial {
             wave: serving(&wave),
-            others: others.unwrap_or_else(|| serving(&earlier)),
+            others: others.unwrap_or_else(|| serving(&proven)),
             services: services.map(Name::as_str).collect(),
             changed: changed_services(fleet),
             samples: self.ready_samples,
@@ -379,7 +387,13 @@ fn empty_wave(fleet: &FleetState, updated: &[&SiteView<'_>], old: &[&SiteView<'_
 }
 
 fn was_ready(fleet: &FleetState, site: &SiteView<'_>) -> bool {
-    fleet.sites.get(site.cluster).is_some_and(|it| it.was_ready)
+    let check = fleet
+        .settings()
+        .check
+        .as_ref()
+        .filter(|_| checks::has_failed(site));
+    (fleet.sites.get(site.cluster))
+        .is_some_and(|it| it.was_ready && check.is_none_or(|check| !it.excused.contains(check)))
 }
 
 /// Condemns a revision that has broken too many sites. It holds instead if the old one is broken alike.
@@ -402,13 +416,24 @@ fn failure(
         names(&failed),
         example(&failed)
     );
-    match checks::control(fleet, &failed, old) {
+    let earlier = Vec::from_iter(
+        updated
+            .iter()
+            .copied()
+            .filter(|it| it.wave.is_none_or(|it| it + 1 < wave)),
+    );
+    match checks::control(fleet, &failed, [old, &earlier]) {
         Control::Confirms => {}
+        Control::HasNoSite => {
+            return Some(Err(format!(
+                "{text}; but no other site can show that the revision is the cause"
+            )));
+        }
         Control::ShouldRun(site) => return Some(Ok(Some(FleetStep::Check(vec![site.clone()])))),
         Control::Runs => return Some(Ok(None)),
         Control::FailsToo(site) => {
             return Some(Err(format!(
-                "{text}; but it fails on the old revision too, in {site}: apply the goal again to repeat it"
+                "{text}; but it fails outside the wave too, in {site}: apply the goal again to repeat it"
             )));
         }
     }
