@@ -11,6 +11,6 @@ weft apply {"metadata":{"name":"chain","namespace":"shop"},"spec":{"fleet":{"clu
 sleep 5
 snapshot leads
 weft rollout promote shop/chain
-sleep 15
+sleep 28
 revert leads
-sleep 55
+sleep 20

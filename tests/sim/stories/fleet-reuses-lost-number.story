@@ -9,8 +9,8 @@ weft apply {"metadata":{"name":"chain","namespace":"shop"},"spec":{"fleet":{"clu
 sleep 5
 snapshot leads
 weft apply {"metadata":{"name":"chain","namespace":"shop"},"spec":{"fleet":{"clusterSelector":{},"rollout":{"waves":[{"clusters":"100%"}]}},"services":[{"name":"till","image":"app:1","env":{"V":"1"},"minReadySeconds":1,"secrets":[{"name":"key","env":"KEY"}]}]}}
-sleep 15
+sleep 6
 revert leads
-sleep 55
+sleep 15
 weft secret set shop/key --value b
 sleep 10

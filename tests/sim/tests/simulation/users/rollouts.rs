@@ -107,6 +107,7 @@ impl Rollouts {
             self.verdicts.check(&self.waves, &new)?;
             self.waves.announce(new, now)?;
         }
+        self.verdicts.has_lost_figures |= mesh.leads.iter().all(|it| !it.is_on());
         if has_changed {
             self.waves.observe(mesh)?;
         }
@@ -242,6 +243,7 @@ impl User<'_> {
         self.mesh.faults.disturb(self.mesh.now);
         let rollouts = self.rollouts();
         rollouts.revision = None;
+        rollouts.verdicts.wave = None;
         rollouts.waves.go_back(record);
     }
 

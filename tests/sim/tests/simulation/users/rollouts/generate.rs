@@ -103,9 +103,16 @@ pub(crate) fn story(seed: u64) -> Story {
         due: Vec::new(),
     };
     generator.begin(has_front);
-    // Three leads take most of a run's time.
-    let rounds = if generator.story.leads > 1 { 1 } else { 2 };
-    for _ in 0..rounds {
+    // A wave takes 35 s, so only one change is waited for. Three leads are slow to simulate, and get no other.
+    let mut waits = vec![
+        generator
+            .random
+            .choose(&["await 40", "await 40", "await 80"]),
+    ];
+    if generator.story.leads == 1 && generator.random.percent(60) {
+        waits.insert(generator.random.index(2), "sleep 4");
+    }
+    for wait in waits {
         if generator.random.percent(60) {
             generator.random.choose(&events)(&mut generator);
             generator.pause();
@@ -115,15 +122,12 @@ pub(crate) fn story(seed: u64) -> Story {
             generator.pause();
             generator.random.choose(&events)(&mut generator);
         }
-        let wait = generator
-            .random
-            .choose(&["sleep 5", "await 45", "await 100", "await 100"]);
         generator.push(wait);
-        generator.pause();
     }
     for step in std::mem::take(&mut generator.due) {
+        let is_of_leads = step.ends_with(" leads") || step.ends_with(".backup");
         generator.push(step);
-        generator.push("sleep 12");
+        generator.push(if is_of_leads { "sleep 15" } else { "sleep 3" });
     }
     generator.story
 }
@@ -142,7 +146,7 @@ impl Generator {
             let step = self.due.remove(0);
             self.push(step);
         }
-        let seconds = self.random.maybe(75, &[1, 3, 8, 20]);
+        let seconds = self.random.maybe(75, &[1, 3, 6, 12]);
         self.story
             .steps
             .extend(seconds.map(|it| format!("sleep {it}")));
@@ -199,7 +203,8 @@ impl Generator {
         self.push(rates);
         self.push("weft secret set shop/key --value shared0");
         self.apply();
-        self.push("sleep 20");
+        // Calls count as steady after three samples.
+        self.push(if has_front { "sleep 24" } else { "sleep 16" });
     }
 
     fn apply(&mut self) {

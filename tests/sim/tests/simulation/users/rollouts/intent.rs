@@ -19,6 +19,7 @@ pub(super) struct Intent {
     pub(super) spec: Value,
     /// The shared value of the secret `key`.
     pub(super) secret: Option<String>,
+    pub(super) secret_changes: u64,
     pub(super) is_paused: bool,
     pub(super) sites: Vec<SiteIntent>,
 }
@@ -79,7 +80,11 @@ impl Intent {
             ("rollout pause", _) => self.is_paused = true,
             ("rollout promote", _) => self.is_paused = false,
             ("secret set" | "secret delete", Some(site)) => site.secret = value,
-            ("secret set" | "secret delete", None) => self.secret = value,
+            ("secret set" | "secret delete", None) => {
+                let own = self.sites.iter_mut().filter(|_| value.is_none());
+                own.for_each(|it| it.secret = None);
+                (self.secret, self.secret_changes) = (value, self.secret_changes + 1);
+            }
             ("cluster drain", Some(site)) => site.is_drained = true,
             ("cluster undrain", Some(site)) => site.is_drained = false,
             ("cluster set", Some(site)) => {

@@ -25,13 +25,15 @@ const HARM: u64 = 150_000;
 #[derive(Debug, Default)]
 pub(super) struct VerdictOracle {
     /// The revision and the wave that `answered` and `harmed` are of.
-    wave: Option<(u64, u32)>,
+    pub(super) wave: Option<(u64, u32)>,
     /// The successful calls that each service has taken, or has made if it has no port.
     answered: BTreeMap<String, u64>,
     /// The calls that the revision has harmed in the wave's own sites, and the last such flaw.
     harmed: (u64, Option<Flaw>),
     /// Each service with a version that has run anywhere; a check only if it succeeds.
     tried: BTreeSet<(String, String)>,
+    /// True once all leads have been down together, which ends their figures from before the wave.
+    pub(super) has_lost_figures: bool,
     pub(super) passes: u64,
 }
 
@@ -131,6 +133,8 @@ impl VerdictOracle {
             .iter()
             .find(|it| has_standard && answered(it) < ENOUGH);
         let objection = match (basis, self.harmed) {
+            // Without earlier figures, a site whose calls have stopped looks like one without customers.
+            (Basis::Readiness, (_, Some(Flaw::Mute))) if self.has_lost_figures => return Ok(()),
             (Basis::Check, _) if !is_tried(CHECK) => "its check has succeeded nowhere".to_owned(),
             (Basis::Calls | Basis::Check | Basis::Readiness, (calls, Some(flaw)))
                 if has_standard && calls >= HARM =>

@@ -93,6 +93,7 @@ pub(super) struct WaveOracle {
     sites: Vec<Site>,
     /// The revisions before this one belong to rollouts that have ended.
     first_open: usize,
+    has_lost_history: bool,
     /// The command that awaits its answer, with the intent before it and the backup that it restores.
     pending: Option<(Command, Intent, Option<Record>)>,
 }
@@ -107,6 +108,7 @@ impl WaveOracle {
             digests: Vec::new(),
             sites: vec![Site::default(); sites],
             first_open: 0,
+            has_lost_history: false,
             pending: None,
         }
     }
@@ -268,11 +270,22 @@ impl WaveOracle {
     /// The leads have lost all since `record`. A site that runs a later revision than their stable one must keep it.
     pub(super) fn go_back(&mut self, record: Record) {
         // Orders that are on their way still arrive.
-        let rooms = std::mem::replace(&mut self.record, record).rooms;
-        self.record.rooms = rooms;
+        let lost = std::mem::replace(&mut self.record, record);
+        (self.record.rooms, self.record.substitutes) = (lost.rooms, lost.substitutes);
+        for room in self.record.rooms.values_mut() {
+            room.free.extend(room.entrants.keys());
+        }
         self.record
             .substitutes
             .extend(self.record.intent.secret.clone());
+        self.has_lost_history = true;
+        if lost.replaced != self.record.replaced {
+            // The restarts of a lost `--now` go on.
+            let running = self.sites.iter_mut().flat_map(|it| &mut it.running);
+            running.for_each(|it| {
+                it.is_good &= it.secret.is_none() || it.secret == lost.intent.secret
+            });
+        }
         let stable = self.place(self.record.announced.stable);
         for site in &mut self.sites {
             let reached = site
@@ -359,9 +372,12 @@ impl WaveOracle {
             }
             _ => return Err(unasked()),
         };
-        new.secret = match command.verb.as_str() {
-            "restart" | "image push" => target.and_then(|it| self.secret_of(it)).cloned(),
-            _ => intent.secret.clone(),
+        (new.secret, new.secret_changes) = match command.verb.as_str() {
+            "restart" | "image push" => (
+                target.and_then(|it| self.secret_of(it)).cloned(),
+                new.secret_changes,
+            ),
+            _ => (intent.secret.clone(), intent.secret_changes),
         };
         new.resolve_anew(&mut self.digests);
         self.record.numbers.insert(number, self.revisions.len());

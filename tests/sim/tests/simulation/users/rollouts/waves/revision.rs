@@ -116,6 +116,8 @@ pub(crate) struct Revision {
     /// The default of `currency`.
     pub(super) value: Option<String>,
     pub(super) secret: Option<String>,
+    /// The number of times that the secret had been set. Leads that have lost a value take the same one for new.
+    pub(super) secret_changes: u64,
     /// The place of each service's [`Digests`]. Revisions share it while they neither change nor restart the service.
     digests: BTreeMap<String, usize>,
 }
@@ -130,6 +132,7 @@ impl Revision {
             spec,
             value,
             secret: None,
+            secret_changes: 0,
             digests: BTreeMap::new(),
         };
         if let [Some(stable), Some(target)] = earlier {
@@ -210,7 +213,8 @@ impl Revision {
     /// True if a site that comes from `other` may replace the service's instances.
     pub(super) fn restarts(&self, other: &Self, process: &Process) -> bool {
         self.digests_of(&process.service) != other.digests_of(&process.service)
-            || process.secret.is_some() && self.secret != other.secret
+            || process.secret.is_some()
+                && (&self.secret, self.secret_changes) != (&other.secret, other.secret_changes)
     }
 
     pub(super) fn fails_to_start(&self, service: &str) -> bool {

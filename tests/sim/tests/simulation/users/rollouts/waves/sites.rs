@@ -56,17 +56,16 @@ impl WaveOracle {
         })
     }
 
-    /// The revisions that have admitted sites lately, the newest first.
+    /// The revisions that have admitted sites lately, the oldest first.
     fn open(&self) -> impl Iterator<Item = usize> {
         self.record
             .rooms
             .iter()
-            .rev()
             .filter(|it| it.1.open_at > 0)
             .map(|it| *it.0)
     }
 
-    /// Lets a site into the first of these revisions that has room for it.
+    /// Lets a site into the first of these revisions that has room for it. It takes up room only if there is no other.
     fn enter(&mut self, site: usize, candidates: &[usize], now: u64) -> bool {
         let is_pinned = self.record.announced.pins.contains_key(&cluster_name(site));
         let has_room = |place: &&usize| {
@@ -81,13 +80,10 @@ impl WaveOracle {
             return false;
         };
         let wave = self.record.announced.rollout.map_or(0, |it| it.1);
-        self.record
-            .rooms
-            .entry(place)
-            .or_default()
-            .entrants
-            .entry(site)
-            .or_insert(wave);
+        if candidates.len() == 1 {
+            let room = self.record.rooms.entry(place).or_default();
+            room.entrants.entry(site).or_insert(wave);
+        }
         self.sites[site]
             .permits
             .insert(Permit::Revision(place), now);
@@ -245,7 +241,7 @@ impl WaveOracle {
                         .entry((place, it.service.clone()))
                         .or_insert(it.digest.clone())
                         == it.digest
-                    && (it.value.is_none() || it.value.as_ref() == value)
+                    && (it.value.is_none() || self.has_lost_history || it.value.as_ref() == value)
                     && (own.secret.is_some()
                         || self.has_substitute(it)
                         || it.secret.as_ref() == self.secret_of(place)
