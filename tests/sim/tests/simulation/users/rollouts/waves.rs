@@ -434,6 +434,10 @@ impl WaveOracle {
             if !is_asked && (pin.is_some() || !has_left) {
                 return Err(format!("waves: the pin of {name} becomes {pin:?} unasked"));
             }
+            // A wave's orders may be on their way.
+            let open = self.record.rooms.iter().filter(|it| it.1.open_at > 0);
+            site.permits
+                .extend(open.map(|(place, it)| (Permit::Revision(*place), it.open_at)));
             site.ahead = None;
         }
         Ok(())

@@ -225,7 +225,17 @@ impl WaveOracle {
             let cannot_start = revision.slots().any(|it| revision.fails_to_start(it.0))
                 || value.is_none()
                 || intent.secret.is_none();
-            if cannot_start || own.is_drained || !intent.selects(number) || site.ahead.is_some() {
+            let is_known = |place: &usize| self.record.numbers.values().any(|it| it == place);
+            let is_lost = site
+                .running
+                .iter()
+                .any(|it| !it.origins.iter().any(is_known));
+            if cannot_start
+                || is_lost
+                || own.is_drained
+                || !intent.selects(number)
+                || site.ahead.is_some()
+            {
                 return None;
             }
             // A site's own secret takes effect at the next start.
