@@ -31,9 +31,9 @@ impl Explain {
         let answer = match self.ask(&self.subject) {
             Ok(answer) => answer,
             Err(error) => {
-                return self.of_fleet(&fleet::instead(
+                return self.of_fleet(&fleet::whole_instead(
                     &self.common.leads,
-                    &self.subject.app(),
+                    &self.subject,
                     error,
                 )?);
             }
@@ -70,10 +70,7 @@ impl Explain {
             .sites
             .iter()
             .find(is_stuck)
-            .map(|it| match &self.subject {
-                Subject::Service(name) => self.ask(&format!("{}/{}", it.application, name.service)),
-                Subject::Application(_) => self.ask(&it.application),
-            });
+            .map(|it| self.ask(&it.application));
         let member = member.transpose()?;
         self.common.write(fleet, |it| {
             let member = member.as_ref().map(|it| format!("\n\n{}", self.text(it)));

@@ -12,7 +12,10 @@ use control_api::{
 };
 use control_model::name::{AppName, Name};
 
-use super::rollout::{Wait, WaitFailed};
+use super::{
+    rollout::{Wait, WaitFailed},
+    subject::Subject,
+};
 use crate::{
     client::{ApiRequest, IdempotencyArgs, Leads, Refused},
     show,
@@ -134,8 +137,11 @@ impl Step {
         };
         let restarting = format!("restarts {pace}, as revision {revision}");
         let site = step.site.as_deref().unwrap_or_default();
+        let pinned = step
+            .revision
+            .map_or("its revision".to_owned(), |it| format!("revision {it}"));
         let (pinning, releasing) = (
-            format!("leaves {site} out of its waves until weft rollout release"),
+            format!("keeps {site} on {pinned} until weft rollout release"),
             format!("takes {site} along again"),
         );
         let (text, undoing) = match step.action {
@@ -184,6 +190,21 @@ pub(crate) fn instead(
         true => ask(leads, &name.to_string()).map_err(|_| error),
         false => Err(error),
     }
+}
+
+/// Like [`instead`], for a command that shows a fleet only as a whole.
+pub(super) fn whole_instead(
+    leads: &Leads,
+    subject: &Subject,
+    error: anyhow::Error,
+) -> anyhow::Result<Fleet> {
+    let fleet = instead(leads, &subject.app(), error)?;
+    anyhow::ensure!(
+        matches!(subject, Subject::Application(_)),
+        "{0} is a fleet: name it without a service, or name a member's, as in {0}-SITE/SERVICE",
+        fleet.name
+    );
+    Ok(fleet)
 }
 
 /// The fleets that a caller may see, without their sites.

@@ -33,7 +33,7 @@ pub(crate) struct History {
 impl History {
     pub(crate) fn run(self) -> anyhow::Result<()> {
         self.of_application().or_else(|error| {
-            let fleet = super::fleet::instead(&self.common.leads, &self.subject.app(), error)?;
+            let fleet = super::fleet::whole_instead(&self.common.leads, &self.subject, error)?;
             self.common
                 .write(&fleet, |it| show::fleet::revisions(it, usize::MAX))
         })

@@ -124,12 +124,16 @@ pub struct Site {
     pub refusal: Option<String>,
     /// True if the attempt is to be repeated, as after a change of the cluster's values.
     pub is_outdated: bool,
-    /// The services that were not ready before, and that the revision leaves as they are. They say nothing about it.
+    /// The services that were not ready before, and that the revision leaves as they are. They say nothing about it. If the check is
+    /// among them, its failure condemns nothing, but passes nothing either.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub excused: BTreeSet<Name>,
     /// Log time at which the fleet's check last began there.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub checked_ms: Option<u64>,
+    /// True if that run repeats one that has failed.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_second_check: bool,
 }
 
 /// One change of a fleet.
@@ -408,11 +412,11 @@ impl Fleets {
         &mut self,
         meta: &Meta,
         name: &AppName,
-        cluster: &Name,
+        (cluster, is_second): (&Name, bool),
         refusal: Option<String>,
     ) {
         if let Some(site) = self.change(name).and_then(|it| it.sites.get_mut(cluster)) {
-            site.checked_ms = Some(meta.log_time_ms());
+            (site.checked_ms, site.is_second_check) = (Some(meta.log_time_ms()), is_second);
             if let Some(reason) = refusal {
                 (site.refusal, site.since_ms) = (
                     Some(format!("its check cannot run: {reason}")),

@@ -56,7 +56,7 @@ pub fn fleet(base: &KnowledgeBase, state: &FleetState, now_ms: u64) -> Fleet {
     });
     let sites = Vec::from_iter(sites);
     let (phase, message) = match &state.rollout {
-        Some(rollout) => of_rollout(state, rollout, now_ms),
+        Some(rollout) => of_rollout(state, rollout, &sites, now_ms),
         None => at_rest(state, (counts, &sites), now_ms),
     };
     // A later revision without a goal of its own may have been undone too.
@@ -106,7 +106,12 @@ fn turn(state: &FleetState, revision: Option<u64>) -> String {
     }
 }
 
-fn of_rollout(state: &FleetState, rollout: &Rollout, now_ms: u64) -> (FleetPhase, String) {
+fn of_rollout(
+    state: &FleetState,
+    rollout: &Rollout,
+    sites: &[FleetSite],
+    now_ms: u64,
+) -> (FleetPhase, String) {
     let (name, waves) = (&state.goal.name, state.settings().waves());
     let wave = format!("wave {} of {}", rollout.wave + 1, waves.len());
     let revision = state.revisions.get(&rollout.revision);
@@ -129,6 +134,18 @@ fn of_rollout(state: &FleetState, rollout: &Rollout, now_ms: u64) -> (FleetPhase
             let rest = (minutes > 0).then(|| format!("; it is watched for {minutes} min more"));
             let text = format!("{wave} {}{}", verdict.text, rest.unwrap_or_default());
             (FleetPhase::Progressing, text)
+        }
+        _ if let Some(it) = sites
+            .iter()
+            .find(|it| it.wave == Some(rollout.wave + 1) && it.state == "starting") =>
+        {
+            (
+                FleetPhase::Progressing,
+                format!(
+                    "{wave} waits for its sites: in {}, {}",
+                    it.cluster, it.reason
+                ),
+            )
         }
         _ => (
             FleetPhase::Progressing,

@@ -9,7 +9,10 @@ use std::{
 
 use anyhow::{Context, bail, ensure};
 use clap::Args;
-use control_api::fleet::{ValuesRequest, ValuesResult};
+use control_api::{
+    fleet::{ValuesRequest, ValuesResult},
+    http::{Cluster, List},
+};
 use control_model::{
     goal::{
         decode,
@@ -43,7 +46,18 @@ impl SetValues {
             bytes.len() <= MAX_BYTES,
             "it has more than {MAX_BYTES} bytes: split it"
         );
-        parse(&decode(&bytes)?)
+        let text = decode(&bytes)?;
+        let first = text
+            .split([',', ';', '\t'])
+            .next()
+            .unwrap_or_default()
+            .trim_matches('"');
+        let known: List<Cluster> = self.common.leads.ask(&ApiRequest::get("/v1/clusters"))?;
+        ensure!(
+            known.items.iter().all(|it| it.name != first),
+            "its first row is that of cluster {first}: begin with the names of the values, as in cluster,currency"
+        );
+        parse(&text)
     }
 
     pub(super) fn run(self) -> anyhow::Result<()> {
@@ -97,11 +111,13 @@ fn parse(text: &str) -> anyhow::Result<BTreeMap<Name, ValuesRequest>> {
     } else {
         (text, 0)
     };
-    let delimiter = first.bytes().find(|it| b",;\t".contains(it));
+    let mut unquoted = first.split('"').step_by(2).flat_map(str::bytes);
+    let delimiter = unquoted.find(|it| b",;\t".contains(it));
     let delimiter =
         delimiter.context("its first row names no value: write it as cluster,NAME,NAME")?;
     let mut reader = csv::ReaderBuilder::new()
         .delimiter(delimiter)
+        .flexible(true)
         .trim(csv::Trim::All)
         .from_reader(text.as_bytes());
     let keys = Vec::from_iter(reader.headers()?.iter().skip(1).map(str::to_owned));
@@ -116,6 +132,15 @@ fn parse(text: &str) -> anyhow::Result<BTreeMap<Name, ValuesRequest>> {
         if record.iter().all(str::is_empty) {
             continue;
         }
+        ensure!(
+            !record.iter().any(|it| it.contains('\n')),
+            "line {line}: a cell has a line break: close its quote, or set that value with weft cluster set --value"
+        );
+        let (found, wanted) = (record.len(), keys.len() + 1);
+        ensure!(
+            found == wanted,
+            "line {line} has {found} cells, and the first row {wanted}: give each row as many"
+        );
         let name: Name = record[0].parse().with_context(|| format!("line {line}"))?;
         let cells = keys
             .iter()
@@ -154,7 +179,7 @@ mod tests {
     fn each_way_of_saving_gives_the_same_values() {
         for text in [
             "shop,price,note\ngraz,\"1,5\",\n",
-            "shop;price;note;\r\n graz ;1,5;;\r\n;;;\r\n",
+            "\"shop, name\";price;note;\r\n graz ;1,5;;\r\n;;;\r\n",
             "sep=;\r\nshop;price;note\r\ngraz;1,5;",
             "\"shop\"\t\"price\"\t\"note\"\ngraz\t1,5\t\n\n",
         ] {
@@ -174,7 +199,11 @@ mod tests {
             ("shop,a\ngraz,1\ngraz,2", "line 3: cluster graz comes twice"),
             ("shop,a\nGraz Mitte,1", "line 2"),
             ("shop,a b\ngraz,1", "line 2: \"a b\" is not"),
-            ("shop,a\ngraz,1,2", "line: 2"),
+            ("shop,a\ngraz,1,2", "line 2 has 3 cells"),
+            (
+                "shop,a\ngraz,\"open\nlinz,2\n",
+                "line 2: a cell has a line break",
+            ),
         ] {
             let error = format!("{:#}", parse(text).unwrap_err());
             assert!(error.contains(wanted), "{text:?}: {error}");

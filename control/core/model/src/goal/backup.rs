@@ -32,6 +32,9 @@ pub(super) fn repository_problem(repository: &str) -> Option<String> {
             .any(|host| repository.contains(&format!("{start}{host}")))
     });
     let problem = match (is_malformed, is_loopback) {
+        (true, _) if repository.starts_with("${") => {
+            "must itself begin with s3: or /, as in s3:${values.store}"
+        }
         (true, _) => "is no place for backups: write s3:https://HOST/BUCKET, or an absolute path",
         (_, true) => {
             "is on the loopback, which no other host reaches: use an address that all hosts reach"

@@ -38,6 +38,11 @@ pub(super) fn request_backup(kb: &mut KnowledgeBase, slot: &Slot) -> Outcome {
         .applications
         .backup_owner(slot)
         .ok_or_else(|| refuse("has no backup in its goal file: add one"))?;
+    if crate::query::offline::service_since_ms(kb, &owner.service).is_some() {
+        return Err(refuse(
+            "is in a site that is offline, where its backups go on by their schedule: repeat this when it is back",
+        ));
+    }
     let node = kb
         .bindings
         .live(&owner)

@@ -79,6 +79,10 @@ pub(super) fn apply_fleet(kb: &mut KnowledgeBase, spec: &Application) -> Outcome
     let stuck = sites.filter(|(cluster, it)| it.refusal.is_some() || has_failed(cluster));
     for cluster in Vec::from_iter(stuck.map(|it| it.0.clone())) {
         kb.fleets.outdate_site(name, &cluster);
+        if kb.meta.supports(Feature::Renewals) {
+            // The new attempt decides anew. Without a rollout there is no hold to end.
+            let _ = kb.fleets.steer(&kb.meta, name, &FleetStep::Hold(None));
+        }
         if applied == Applied::Unchanged {
             applied = Applied::Changed;
         }
@@ -219,6 +223,7 @@ fn update_site(kb: &mut KnowledgeBase, name: &AppName, cluster: &Name, revision:
         is_outdated: false,
         excused,
         checked_ms: None,
+        is_second_check: false,
     };
     site.refusal = put_member(kb, name, cluster, revision).err();
     kb.fleets.put_site(name, cluster, Some(site));
@@ -235,9 +240,13 @@ fn run_check(kb: &mut KnowledgeBase, name: &AppName, cluster: &Name) {
             .get(&fleets::revision_of(member))?;
         let mut spec = member.written().clone();
         spec.services.get_mut(check)?.replicas = revision.goal.services.get(check)?.replicas;
-        Some((spec.name.service(check), spec))
+        Some((
+            spec.name.service(check),
+            spec,
+            fleets::awaits_second_check(kb, member),
+        ))
     });
-    let Some((check, spec)) = spec else {
+    let Some((check, spec, is_second)) = spec else {
         return;
     };
     let started = restarts::restart(kb, &check)
@@ -249,7 +258,7 @@ fn run_check(kb: &mut KnowledgeBase, name: &AppName, cluster: &Name) {
     kb.fleets.note_check(
         &kb.meta,
         name,
-        cluster,
+        (cluster, is_second),
         started.err().map(|it| it.to_string()),
     );
 }

@@ -131,9 +131,18 @@ pub fn ended_by(kb: &KnowledgeBase, statement: &Statement) -> Vec<AppName> {
 #[must_use]
 pub fn secret_revisions(kb: &KnowledgeBase, goal: &Application) -> SecretRevisions {
     let used = goal.services.values().flat_map(|it| &it.runtime.secrets);
+    let target = kb
+        .fleets
+        .get(&goal.name)
+        .and_then(|it| it.target_revision());
     let numbers = used.filter_map(|it| {
         let secret = kb.access.secrets().get(&goal.name.namespace, &it.name)?;
-        (secret.revision > 0).then(|| (it.name.clone(), secret.revision))
+        // After a restore or a change for all revisions, several numbers stand for the present value.
+        let own = target.and_then(|target| target.secret_revision(&it.name));
+        let number = own
+            .filter(|it| !secret.superseded.contains_key(it))
+            .unwrap_or(secret.revision);
+        (number > 0).then(|| (it.name.clone(), number))
     });
     numbers.collect()
 }
@@ -152,7 +161,7 @@ pub fn readiness(kb: &KnowledgeBase, member: &AppState, now_ms: u64) -> Readines
     readiness_without(kb, member, &BTreeSet::new(), now_ms)
 }
 
-/// The readiness of a member's services and then of its check, except the `excused` ones.
+/// The readiness of a member's services, except the `excused` ones, and then of its check.
 #[must_use]
 pub fn readiness_without(
     kb: &KnowledgeBase,
@@ -161,11 +170,10 @@ pub fn readiness_without(
     now_ms: u64,
 ) -> Readiness {
     let services = readiness_before_check(kb, member, excused, now_ms);
-    let check = check_of(member).filter(|it| !excused.contains(*it));
     worst(
         [services]
             .into_iter()
-            .chain(check.and_then(|_| check_state(kb, member, now_ms))),
+            .chain(check_state(kb, member, now_ms)),
     )
 }
 
@@ -186,11 +194,29 @@ pub fn awaits_check(member: &AppState) -> bool {
     })
 }
 
+/// True if a member's check has failed, but only once. A first call over a new path may fail by itself.
+#[must_use]
+pub fn awaits_second_check(kb: &KnowledgeBase, member: &AppState) -> bool {
+    let is_first_failure = || {
+        let state = service_readiness(kb, member, check_of(member)?, kb.meta.log_time_ms());
+        let site = kb
+            .fleets
+            .get(&member.spec.fleet_name()?)?
+            .sites
+            .get(&member.spec.member.as_ref()?.cluster)?;
+        Some(matches!(state, Readiness::Failed(_)) && !site.is_second_check)
+    };
+    is_first_failure() == Some(true)
+}
+
 #[must_use]
 pub fn check_state(kb: &KnowledgeBase, member: &AppState, now_ms: u64) -> Option<Readiness> {
     Some(
         match service_readiness(kb, member, check_of(member)?, now_ms) {
             _ if awaits_check(member) => Readiness::Waiting("its check has yet to run".to_owned()),
+            _ if awaits_second_check(kb, member) => {
+                Readiness::Waiting("its check has failed once, and runs again".to_owned())
+            }
             Readiness::Failed(reason) => Readiness::Failed(format!("its check failed: {reason}")),
             state => state,
         },

@@ -50,12 +50,46 @@ fn a_failed_check_undoes_the_revision_unless_it_fails_on_the_old_one_too() {
             0 => assert_eq!(shops.fleet().revisions[&3].verdicts[&0].basis, Basis::Check),
             1 => assert_eq!(shops.count("1"), 3),
             _ => assert!(
-                shops.hold().contains("on the old revision too"),
+                shops.hold().contains("outside the wave too"),
                 "{}",
                 shops.hold()
             ),
         }
     }
+}
+
+#[test]
+fn a_check_that_an_outage_has_failed_everywhere_neither_condemns_nor_passes() {
+    let mut shops = Shops::with_check();
+    for version in ["2", "3"] {
+        shops.apply_with(version, ROLLOUT, CHECKED).unwrap();
+        shops.run_checks(25, &["1", "2", "3"]);
+        assert!(
+            shops.hold().contains("outside the wave too"),
+            "{}",
+            shops.hold()
+        );
+    }
+    shops.steer(FleetStep::Abort).unwrap();
+    shops.run_checks(20, &["1", "3"]);
+    shops.apply_with("4", ROLLOUT, CHECKED).unwrap();
+    shops.run_checks(25, &["4"]);
+    assert_eq!(shops.count("4"), 1);
+    assert!(
+        shops.hold().contains("its check failed"),
+        "{}",
+        shops.hold()
+    );
+}
+
+#[test]
+fn pinning_the_pilot_in_its_wave_updates_no_other_site() {
+    let mut shops = Shops::of(3);
+    shops.apply("2", PILOT).unwrap();
+    shops.run(5);
+    shops.steer(FleetStep::Pin(name("s0"), None)).unwrap();
+    shops.run(10);
+    assert_eq!(shops.updated(), ["s0"]);
 }
 
 #[test]
