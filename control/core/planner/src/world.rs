@@ -378,6 +378,7 @@ impl World {
             cluster: cluster.parse().unwrap(),
             set: Default::default(),
             unset: control_model::facts::stated::Fact::RECORDED.into(),
+            labels: [].into(),
         };
         self.one(Command::StateFacts(Box::new(statement))).unwrap();
     }

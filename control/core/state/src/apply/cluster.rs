@@ -308,9 +308,10 @@ pub(super) fn state_facts(kb: &mut KnowledgeBase, statement: &Statement) -> Outc
             });
         }
     }
-    check_stated(&kb.meta, &statement.set)?;
+    let facts = statement.facts(&kb.clusters);
+    check_stated(&kb.meta, &facts)?;
     let before = known.cloned().unwrap_or_default();
-    let stated = before.clone().updated(&statement.set, &statement.unset);
+    let stated = before.clone().updated(&facts, &statement.unset);
     let accepts_change = !kb
         .clusters
         .pending_facts(name)

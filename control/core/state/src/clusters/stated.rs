@@ -28,6 +28,28 @@ pub struct Statement {
     pub set: StatedFacts,
     /// The facts that are taken from the agent as it reports them now.
     pub unset: BTreeSet<Fact>,
+    /// Single labels to set, or to remove. They are merged when the entry is applied, so that two at once lose none.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub labels: BTreeMap<String, Option<String>>,
+}
+
+impl Statement {
+    /// The facts that it sets, with its single labels merged into the cluster's present ones.
+    pub(crate) fn facts(&self, clusters: &Clusters) -> StatedFacts {
+        let mut facts = self.set.clone();
+        for (key, value) in &self.labels {
+            let labels = facts.labels.get_or_insert_with(|| {
+                let present = clusters.get(&self.cluster).map(|it| &it.facts.labels);
+                let stated = || clusters.stated().get(&self.cluster)?.labels.as_ref();
+                present.or_else(stated).cloned().unwrap_or_default()
+            });
+            match value {
+                Some(value) => labels.insert(key.clone(), value.clone()),
+                None => labels.remove(key),
+            };
+        }
+        facts
+    }
 }
 
 /// An agent's last change of the facts that placement's constraints rest on.

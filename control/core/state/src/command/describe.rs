@@ -133,10 +133,14 @@ impl Command {
                     .unset
                     .iter()
                     .map(|it| format!("--unset {} ", it.as_str()));
+                let labels = it.labels.iter().map(|(key, value)| match value {
+                    Some(value) => format!("--label {key}={value} "),
+                    None => format!("--label {key}- "),
+                });
                 let text = format!(
                     "set cluster {} {}{}",
                     it.cluster,
-                    String::from_iter(unset),
+                    String::from_iter(unset.chain(labels)),
                     it.set
                 );
                 text.trim_end().to_owned()

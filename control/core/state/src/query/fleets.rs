@@ -111,8 +111,8 @@ pub fn ended_by(kb: &KnowledgeBase, statement: &Statement) -> Vec<AppName> {
         .as_ref()
         .and_then(|it| it.labels.as_ref());
     let reported = reported.filter(|_| statement.unset.contains(&Fact::Labels));
-    let labels = statement
-        .set
+    let facts = statement.facts(&kb.clusters);
+    let labels = facts
         .labels
         .as_ref()
         .or(reported)

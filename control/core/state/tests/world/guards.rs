@@ -59,6 +59,7 @@ pub(crate) fn state(world: &mut World, cluster: &str, set: &str, unset: &[Fact])
         cluster: name(cluster),
         set: serde_json::from_str::<StatedFacts>(set).unwrap(),
         unset: unset.iter().copied().collect(),
+        labels: [].into(),
     })))
 }
 
@@ -566,4 +567,23 @@ fn a_restore_keeps_a_later_restriction() {
     restrict(&mut world).unwrap();
     world.one(backup).unwrap();
     assert!(world.kb.access().restricted().contains(&name("default")));
+}
+
+#[test]
+fn two_changes_of_single_labels_lose_none() {
+    let mut world = current();
+    state(&mut world, "cloud", r#"{"labels":{"a":"1","b":"2"}}"#, &[]).unwrap();
+    let changes = [("a", None), ("c", Some("3"))].map(|(key, value)| {
+        Command::StateFacts(Box::new(Statement {
+            cluster: name("cloud"),
+            set: StatedFacts::default(),
+            unset: [].into(),
+            labels: [(key.to_owned(), value.map(str::to_owned))].into(),
+        }))
+    });
+    for change in changes {
+        world.one(change).unwrap();
+    }
+    let labels = &world.kb.clusters()[&name("cloud")].facts.labels;
+    assert_eq!(Vec::from_iter(labels.keys()), ["b", "c"]);
 }

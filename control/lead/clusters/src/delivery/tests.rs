@@ -27,6 +27,7 @@ fn an_upload_is_not_offered_to_a_cluster_that_is_limited_to_other_namespaces() {
         cluster: "cloud".parse().unwrap(),
         set: from_value(json!({ "namespaces": ["team"] })).unwrap(),
         unset: BTreeSet::new(),
+        labels: [].into(),
     }))]);
     assert_eq!(offers(&mesh), 0);
 }

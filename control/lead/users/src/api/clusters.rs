@@ -1,7 +1,5 @@
 //! The clusters: which there are, inviting one, emptying one, using it again, and taking it out of the mesh.
 
-use std::collections::BTreeMap;
-
 use axum::{
     Json,
     extract::{Path, Query, State, rejection::QueryRejection},
@@ -63,35 +61,6 @@ pub(super) async fn list_all(
     Ok(scope.narrow(all))
 }
 
-/// Makes a statement set the cluster's present labels, with these changes.
-fn relabel(
-    base: &KnowledgeBase,
-    statement: &mut Statement,
-    changes: BTreeMap<String, Option<String>>,
-) -> Result<(), Refusal> {
-    if changes.is_empty() {
-        return Ok(());
-    }
-    if statement.set.labels.is_some() || statement.unset.contains(&Fact::Labels) {
-        let problem = "single labels cannot change together with all labels: leave one of them out";
-        return Err(Refusal::field("labels", "", problem));
-    }
-    let (clusters, name) = (base.clusters(), &statement.cluster);
-    let stated = || clusters.stated().get(name)?.labels.clone();
-    let present = clusters
-        .get(name)
-        .map(|it| it.facts.labels.clone())
-        .or_else(stated);
-    let labels = statement.set.labels.insert(present.unwrap_or_default());
-    for (key, value) in changes {
-        match value {
-            Some(value) => labels.insert(key, value),
-            None => labels.remove(&key),
-        };
-    }
-    Ok(())
-}
-
 /// States facts of a cluster that exists or is invited. They override those that its agent reports.
 #[utoipa::path(post, path = "/v1/clusters/{name}/facts", params(("name" = String, Path)),
     request_body = StatementRequest,
@@ -106,17 +75,24 @@ pub(super) async fn state_facts(
     if payload.set.share.is_some() || payload.unset.contains(&Fact::Share) {
         check_level(&lead, "a cluster's share", Feature::Sites.level())?;
     }
+    if !payload.labels.is_empty() {
+        check_level(&lead, "changing single labels", Feature::Sites.level())?;
+        if payload.set.labels.is_some() || payload.unset.contains(&Fact::Labels) {
+            let problem =
+                "single labels cannot change together with all labels: leave one of them out";
+            return Err(Refusal::field("labels", "", problem));
+        }
+    }
     let cluster: Name = parse_name("cluster", &name)?;
     let request = key.request(format!("{payload:?}").as_bytes());
-    let mut statement = Statement {
+    let statement = Statement {
         cluster: cluster.clone(),
         set: payload.set.into(),
         unset: payload.unset,
+        labels: payload.labels,
     };
     lead.catch_up().await?;
-    let ended = lead.replica.read(|base| {
-        relabel(base, &mut statement, payload.labels).map(|()| fleets::ended_by(base, &statement))
-    })?;
+    let ended = lead.replica.read(|base| fleets::ended_by(base, &statement));
     if !ended.is_empty() && !payload.yes {
         let members = Vec::from_iter(ended.iter().map(ToString::to_string));
         return Err(Refusal::stops_members(&listed(

@@ -14,7 +14,12 @@ use control_model::{
     name::{AppName, Name},
 };
 use control_planner::{fleets, measured::Calls, whatif};
-use control_state::{base::KnowledgeBase, command::Command, fleets::{Fate, FleetStep}, outcome};
+use control_state::{
+    base::KnowledgeBase,
+    command::Command,
+    fleets::{Fate, FleetStep},
+    outcome,
+};
 use weft_lead_access::problem::Refusal;
 use weft_lead_clusters::fleet::fleet;
 use weft_lead_leader::Lead;

@@ -9,6 +9,8 @@ use super::window::{Level, Metric, SIGNIFICANT, SUSPECT, TIME_SPREAD, Window};
 
 /// The rise in the share of failed calls that counts: half of the five points that must be caught.
 const FAILURE_LIMIT: f64 = 0.025;
+/// The share of failed calls that holds a wave although there is nothing to compare it with.
+const PLAIN_FAILURES: f64 = 0.1;
 /// Calls count as slower from twice their time and this, below which a busy host makes the difference.
 const SLACK_US: f64 = 2_000.0;
 
@@ -62,7 +64,7 @@ pub(super) enum Finding {
     Doubtful,
     /// It is probably worse, but chance or one site's own trouble could explain that.
     Suspect,
-    /// It is worse than before with no other site to compare, or worse than those with no earlier calls.
+    /// It is worse than before with no other site to compare, or worse than those with no earlier calls, or it plainly fails with neither.
     Unexplained,
     Worse,
 }
@@ -194,7 +196,7 @@ pub(super) fn compare<'a>(metric: Metric, wave: &Sites<'a>, others: &Sites<'_>) 
     let change = |it: &Window| control.change(levels(it)?);
     let mut own = Vec::from_iter(wave.iter().filter_map(|it| change(it.1)));
     let Some(whole) = Change::pooled(&own) else {
-        return Finding::Unknown.into();
+        return without_standard(metric, wave);
     };
     own.sort_by(|a, b| (b.excess * b.weight).total_cmp(&(a.excess * a.weight)));
     let worse = wave
@@ -247,6 +249,25 @@ pub(super) fn compare<'a>(metric: Metric, wave: &Sites<'a>, others: &Sites<'_>) 
         finding,
         worse,
         witnesses,
+    }
+}
+
+/// With nothing to compare, only calls that plainly fail in most of a wave's sites speak against it.
+fn without_standard<'a>(metric: Metric, wave: &Sites<'a>) -> Comparison<'a> {
+    let fails = |it: Level| {
+        let chance = (PLAIN_FAILURES * (1.0 - PLAIN_FAILURES) / it.calls).sqrt();
+        metric == Metric::Failures && it.value > PLAIN_FAILURES + SIGNIFICANT * chance
+    };
+    let failing = wave
+        .iter()
+        .filter(|it| it.1.after.level(metric).is_some_and(fails));
+    let worse = Vec::from_iter(failing.map(|it| it.0));
+    match 2 * worse.len() > wave.len() {
+        true => Comparison {
+            worse,
+            ..Finding::Unexplained.into()
+        },
+        false => Finding::Unknown.into(),
     }
 }
 

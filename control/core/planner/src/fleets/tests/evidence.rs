@@ -174,3 +174,15 @@ fn a_service_that_was_broken_before_holds_no_update_of_another() {
     shops.run(30);
     assert_eq!((shops.count("2"), shops.fleet().stable), (4, 3));
 }
+
+#[test]
+fn calls_that_plainly_fail_hold_a_wave_that_has_nothing_to_compare_with() {
+    for (percent, is_held) in [(20, true), (3, false)] {
+        let mut shops = Shops::new();
+        shops.calls.insert("2", (percent, 20));
+        shops.apply("2", PILOT).unwrap();
+        shops.run(25);
+        assert_eq!(shops.hold().contains("missing for a comparison"), is_held);
+        assert_eq!(shops.fleet().revisions[&2].verdicts.is_empty(), is_held);
+    }
+}

@@ -164,6 +164,7 @@ fn a_host_takes_no_name_that_means_something_already() {
         cluster: name("stated"),
         set: stated(),
         unset: [].into(),
+        labels: [].into(),
     };
     run(&mut kb, Command::StateFacts(Box::new(statement))).unwrap();
     forget(&mut kb, "stated");
