@@ -21,8 +21,9 @@ pub(super) fn explain(text: &str, error: &serde_saphyr::Error) -> GoalError {
     // A long name must not displace the list of fields.
     let advice = match advice.rsplit_once("`, expected one of ") {
         Some((start, list)) => match similar(start.rsplit('`').next().unwrap_or(start), list) {
-            Some(meant) => format!("{start}`: did you mean `{meant}`?"),
-            None => format!("{}`, expected one of {list}", shortened(start, QUOTED)),
+            // A short list says more than a guess.
+            Some(meant) if list.len() > QUOTED => format!("{start}`: did you mean `{meant}`?"),
+            _ => format!("{}`, expected one of {list}", shortened(start, QUOTED)),
         },
         None => advice,
     };
