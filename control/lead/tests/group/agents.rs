@@ -520,7 +520,7 @@ async fn end_of(agent: &mut TestAgent) -> Status {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_lead_that_is_cut_off_closes_its_streams_and_another_takes_them() {
     undisturbed(async || {
-        let mut mesh = TestMesh::start(&["a", "b", "c"]).await;
+        let mut mesh = TestMesh::with_long_lease(&["a", "b", "c"]).await;
         let leader = mesh.leader().await;
         let [deaf, other] = mesh.others(&leader);
         let (mut agent, welcome) = TestAgent::open(&mesh, &deaf, "edge", None).await;
@@ -558,7 +558,7 @@ async fn a_lead_that_is_cut_off_closes_its_streams_and_another_takes_them() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_report_has_bounds() {
-    let mesh = TestMesh::elected(&["a"]).await;
+    let mesh = TestMesh::with_long_lease(&["a"]).await;
     let nodes: Vec<String> = (0..=1_000).map(|node| format!("n{node}")).collect();
     let nodes: Vec<&str> = nodes.iter().map(String::as_str).collect();
     let id = |epoch| InstanceId {

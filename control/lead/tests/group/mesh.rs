@@ -38,6 +38,9 @@ pub(crate) const LIMIT: Duration = Duration::from_secs(60);
 /// A lead's timeout for finding a leader.
 const PATIENCE: Duration = Duration::from_secs(6);
 
+/// A cluster's lease, short enough to wait for its end.
+const LEASE: Duration = Duration::from_secs(2);
+
 struct Running {
     stop: weft_lead::Stop,
     task: JoinHandle<Result<(), LeadError>>,
@@ -58,9 +61,10 @@ pub(crate) struct TestMesh {
     /// Those that joined later.
     joining: BTreeSet<String>,
     running: BTreeMap<String, Running>,
-    /// The disk reserve in bytes. This and the next four apply to leads started afterwards.
-    /// For the leads that start from now on.
+    lease: Duration,
+    /// This and the next five apply to leads started afterwards.
     pub(crate) shares: Vec<&'static str>,
+    /// The disk reserve in bytes.
     pub(crate) reserve: Option<u64>,
     pub(crate) requests_per_second: NonZeroU32,
     pub(crate) oidc: Option<PathBuf>,
@@ -78,19 +82,34 @@ impl TestMesh {
         Self::start_some(names, names).await
     }
 
+    /// Forms a group that loses no cluster within a test's time, however long its agent is silent.
+    pub(crate) async fn with_long_lease(names: &[&str]) -> Self {
+        Self::form(names, names, LIMIT)
+            .await
+            .when_elected(names)
+            .await
+    }
+
     /// Starts the leads, and waits until they have a leader and each knows the mesh.
     pub(crate) async fn elected(names: &[&str]) -> Self {
-        let mesh = Self::start(names).await;
-        mesh.leader().await;
+        Self::start(names).await.when_elected(names).await
+    }
+
+    async fn when_elected(self, names: &[&str]) -> Self {
+        self.leader().await;
         for lead in names {
-            let knows_it = async || status(&mesh, lead).await.mesh.is_some();
+            let knows_it = async || status(&self, lead).await.mesh.is_some();
             wait_until("the mesh", LIMIT, knows_it).await;
         }
-        mesh
+        self
     }
 
     /// Forms a group of leads with these names, of which only `running` run at first.
     pub(crate) async fn start_some(names: &[&str], running: &[&str]) -> Self {
+        Self::form(names, running, LEASE).await
+    }
+
+    async fn form(names: &[&str], running: &[&str], lease: Duration) -> Self {
         Log::start();
         let dir = tempfile::tempdir().unwrap();
         let mesh_options = MeshOptions {
@@ -154,6 +173,7 @@ impl TestMesh {
             health: BTreeMap::new(),
             joining: BTreeSet::new(),
             running: BTreeMap::new(),
+            lease,
             reserve: None,
             shares: vec!["shop", "bank@cloud"],
             requests_per_second: REQUESTS,
@@ -251,7 +271,7 @@ impl TestMesh {
                 .iter()
                 .map(|(name, address)| (name.clone(), address.to_string()))
                 .collect(),
-            lease: Duration::from_secs(2),
+            lease: self.lease,
             timers: Timers::default(),
             reserve: self.reserve,
             requests_per_second: self.requests_per_second,
