@@ -465,7 +465,7 @@ mod tests {
         let spec = Spec::default();
         let (lead, node) = (command_line(&spec, "lead-b"), command_line(&spec, "edge-2"));
         let flags = "--listen 100.64.2.31:7443 --advertise 100.64.2.31:7443 --listen-tokens 100.64.2.31:7445 \
-                     --peer a=100.64.1.31:7443 --peer b=100.64.2.31:7443 --peer c=100.64.3.31:7443";
+                     --metrics 127.0.0.1:9101 --peer a=100.64.1.31:7443 --peer b=100.64.2.31:7443 --peer c=100.64.3.31:7443";
         assert!(lead.ends_with(flags), "{lead}");
         assert!(node.contains("--agent 100.64.3.21:7444"), "{node}");
         assert!(

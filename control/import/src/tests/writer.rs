@@ -124,7 +124,9 @@ spec:
         - { clusters: 3, pause: 1h }
         - { clusters: 100% }
       maxFailed: 7%
+      check: smoke
   services:
+    - { name: smoke, image: smoke, restart: never }
     - { name: till, image: till, env: { A: "${values.currency}" }, ports: [{ name: a, port: 1 }], fallback: default/b/c }
     - { name: erp, externalName: db.plant, ports: [{ name: a, port: 1 }] }
     - { name: plc, addresses: [192.0.2.1, "2001:db8::1"], ports: [{ name: a, port: 1 }] }
