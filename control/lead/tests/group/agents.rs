@@ -572,6 +572,7 @@ async fn a_report_has_bounds() {
         gone: (0..=1_000).map(id).collect(),
         ..Changes::default()
     };
+    let mut session = None;
     for (message, code, why) in [
         (
             report_of(&nodes, Vec::new()),
@@ -585,7 +586,8 @@ async fn a_report_has_bounds() {
         ),
         (report(vec![long]), Code::OutOfRange, "too large"),
     ] {
-        let (mut agent, _) = TestAgent::open(&mesh, "a", "edge", None).await;
+        let (mut agent, welcome) = TestAgent::open(&mesh, "a", "edge", session).await;
+        session = Some(welcome.session);
         agent.say(report(Vec::new())).await.unwrap();
         agent.say(message).await.unwrap();
         let ended = end_of(&mut agent).await;
