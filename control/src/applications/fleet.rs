@@ -221,10 +221,15 @@ pub(super) fn noting_revisions<T>(
     let before = list(leads)?;
     let result = change()?;
     for Fleet { name, revision, .. } in list(leads).unwrap_or_default() {
-        if before
+        let has_changed = before
             .iter()
-            .any(|it| it.name == name && it.revision != revision)
-        {
+            .any(|it| it.name == name && it.revision != revision);
+        // A revision without a cause is a goal that someone has applied meanwhile.
+        let is_of_goal = |fleet: Fleet| {
+            let newest = fleet.revisions.last();
+            newest.is_some_and(|it| it.revision == revision && it.cause.is_none())
+        };
+        if has_changed && !ask(leads, &name).is_ok_and(is_of_goal) {
             eprintln!(
                 "fleet {name} goes to revision {revision}: weft rollout status {name} --wait follows it"
             );

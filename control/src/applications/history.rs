@@ -44,6 +44,11 @@ impl History {
             Subject::Application(application) => {
                 let mut moves = self.moves(application)?;
                 let scalings = self.scalings(application, &mut moves.warnings);
+                if moves.items.is_empty() && scalings.as_ref().is_some_and(Vec::is_empty) {
+                    eprintln!(
+                        "note: an application's history has its moves and scaling; for versions, name one of its services, or a member's fleet"
+                    );
+                }
                 self.common.write(
                     &ApplicationHistory { moves, scalings },
                     ApplicationHistory::text,

@@ -236,6 +236,17 @@ impl Story<'_> {
             ensure!(revision_in("linz")? == 3);
             Ok("")
         });
+        self.report.check("a rollout's only site goes back only after a pause", || {
+            let waves = json!({ "waves": [{ "clusterSelector": { "matchLabels": { "ring": "pilot" } }, "pause": "manual" }] });
+            let spec = |version| json!({ "fleet": fleet("shop", &waves), "services": [idle(version)] });
+            self.apply("trial", &spec("1"))?.succeeded()?;
+            self.apply("trial", &spec("2"))?.exited(UNDONE)?;
+            let back = "rollout pin default/trial graz --to-revision 1";
+            let refused = self.weft(back).err().context("it was not refused")?;
+            says(&format!("{refused:#}"), &["another would take its place"])?;
+            self.weft("rollout pause default/trial")?;
+            self.weft(back).map(|_| "")
+        });
         self.report
             .check("top, events and explain take the fleet's name", || {
                 says(

@@ -51,7 +51,8 @@ impl SetValues {
             .split([',', ';', '\t'])
             .next()
             .unwrap_or_default()
-            .trim_matches('"');
+            .trim_matches('"')
+            .to_lowercase();
         let known: List<Cluster> = self.common.leads.ask(&ApiRequest::get("/v1/clusters"))?;
         ensure!(
             known.items.iter().all(|it| it.name != first),
@@ -93,10 +94,12 @@ impl SetValues {
                 listed(absent.iter().copied())
             );
         }
+        let names = BTreeSet::from_iter(rows.values().flat_map(|it| it.values.keys()));
         self.common.write(&results, |all| {
             let changed = all.values().filter(|it| it.changed).count();
             format!(
-                "the values of {} are set; those of {changed} have changed",
+                "the values {} of {} are set; those of {changed} have changed",
+                listed(names.iter().map(|it| it.as_str())),
                 counted(all.len(), "cluster")
             )
         })
@@ -105,6 +108,8 @@ impl SetValues {
 
 /// Spreadsheets separate cells by commas, or by semicolons or tabs where a comma is the decimal sign.
 fn parse(text: &str) -> anyhow::Result<BTreeMap<Name, ValuesRequest>> {
+    // The reader miscounts lines that end in CRLF. The last line break shows a quote that is left open.
+    let text = &*(text.replace("\r\n", "\n") + "\n");
     let (first, rest) = text.split_once('\n').unwrap_or((text, ""));
     let (text, skipped) = if first.starts_with("sep=") {
         (rest, 1)
@@ -118,7 +123,7 @@ fn parse(text: &str) -> anyhow::Result<BTreeMap<Name, ValuesRequest>> {
     let mut reader = csv::ReaderBuilder::new()
         .delimiter(delimiter)
         .flexible(true)
-        .trim(csv::Trim::All)
+        .trim(csv::Trim::Headers)
         .from_reader(text.as_bytes());
     let keys = Vec::from_iter(reader.headers()?.iter().skip(1).map(str::to_owned));
     let mut seen = BTreeSet::new();
@@ -127,15 +132,16 @@ fn parse(text: &str) -> anyhow::Result<BTreeMap<Name, ValuesRequest>> {
     }
     let mut rows = BTreeMap::new();
     for record in reader.records() {
-        let record = record?;
+        let mut record = record?;
         let line = record.position().map_or(0, csv::Position::line) + skipped;
-        if record.iter().all(str::is_empty) {
-            continue;
-        }
         ensure!(
             !record.iter().any(|it| it.contains('\n')),
             "line {line}: a cell has a line break: close its quote, or set that value with weft cluster set --value"
         );
+        record.trim();
+        if record.iter().all(str::is_empty) {
+            continue;
+        }
         let (found, wanted) = (record.len(), keys.len() + 1);
         ensure!(
             found == wanted,
@@ -200,6 +206,8 @@ mod tests {
             ("shop,a\nGraz Mitte,1", "line 2"),
             ("shop,a b\ngraz,1", "line 2: \"a b\" is not"),
             ("shop,a\ngraz,1,2", "line 2 has 3 cells"),
+            ("shop;a\r\nbern;1\r\ngraz;1;2\r\n", "line 3 has 3 cells"),
+            ("shop,a\ngraz,\"open", "line 2: a cell has a line break"),
             (
                 "shop,a\ngraz,\"open\nlinz,2\n",
                 "line 2: a cell has a line break",

@@ -143,6 +143,9 @@ pub(super) async fn steer(
     {
         (lead.replica).read(|base| base.check_fleet_rollback(&fleet, revision))?;
     }
+    if let FleetStep::Pin(site, Some(revision)) = &step {
+        (lead.replica).read(|base| check_no_stand_in(base, &fleet, site, *revision))?;
+    }
     let command = Command::Fleet {
         fleet,
         generation: None,
@@ -154,6 +157,28 @@ pub(super) async fn steer(
         command,
     )
     .await
+}
+
+/// Refuses to take a rollout's revision from its only site, since another would get it instead.
+fn check_no_stand_in(
+    base: &KnowledgeBase,
+    name: &AppName,
+    site: &Name,
+    revision: u64,
+) -> Result<(), Refusal> {
+    let Some(fleet) = base.fleets().get(name) else {
+        return Ok(());
+    };
+    let target = fleet.target();
+    let updated = fleet.sites.iter().filter(|it| it.1.revision == target);
+    let goes_on = fleet.rollout.as_ref().is_some_and(|it| !it.is_paused);
+    if goes_on && revision != target && updated.map(|it| it.0).eq([site]) {
+        let problem = format!(
+            "is the only site with revision {target}, so another would take its place: first run weft rollout abort {name}, or weft rollout pause {name}"
+        );
+        return Err(Refusal::field("site", site.as_str(), problem));
+    }
+    Ok(())
 }
 
 /// Sets the values that fleets give a cluster's members. Those are updated at once, without waves. The cluster need not have joined.
