@@ -144,7 +144,10 @@ fn entrants<'a>(kb: &'a KnowledgeBase, fleet: &'a FleetState, now_ms: u64) -> BT
             _ => {}
         }
     }
-    if rollout.hold.is_some() && updated > 0 {
+    // Sites that await a prune may run the revision already, and must not pass their places on.
+    if rollout.hold.is_some() && updated > 0
+        || !fleets::departures(kb, fleet).unconfirmed.is_empty()
+    {
         return BTreeSet::new();
     }
     // Another site stands in for absent pilots, or the next wave would get a revision that nobody has tried.

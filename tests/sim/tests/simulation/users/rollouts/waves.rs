@@ -34,6 +34,8 @@ enum Permit {
     /// The site's own value, or with `None` the revision's.
     Value(Option<String>),
     Secret(Option<String>),
+    /// `secret set --now` replaces even a process that has started with the new value meanwhile.
+    Restart,
     /// A user has taken the site out of the fleet.
     Absence,
     /// The site no longer matches. Only one such may stop without a prune.
@@ -189,6 +191,7 @@ impl WaveOracle {
                     (0..self.revisions.len()).filter_map(|it| self.secret_of(it).cloned()),
                 );
                 for site in &mut self.sites {
+                    site.permits.insert(Permit::Restart, now);
                     site.permits
                         .extend(old.iter().map(|it| (Permit::Secret(Some(it.clone())), now)));
                 }

@@ -187,6 +187,7 @@ impl WaveOracle {
         let has_new_value = process.value.is_some() && values.count() > 1;
         if has(Permit::Absence)
             || has_new_value
+            || has(Permit::Restart) && process.secret.is_some()
             || self
                 .permitted(site)
                 .any(|it| self.replaces(site, it, process))
