@@ -144,15 +144,14 @@ fn entrants<'a>(kb: &'a KnowledgeBase, fleet: &'a FleetState, now_ms: u64) -> BT
             _ => {}
         }
     }
-    // Sites that await a prune may run the revision already, and must not pass their places on.
-    if rollout.hold.is_some() && updated > 0
-        || !fleets::departures(kb, fleet).unconfirmed.is_empty()
-    {
+    if rollout.hold.is_some() && updated > 0 {
         return BTreeSet::new();
     }
     // Another site stands in for absent pilots, or the next wave would get a revision that nobody has tried.
+    // Sites that await a prune may run the revision already, so none stands in for them.
+    let stand_ins = usize::from(fleets::departures(kb, fleet).unconfirmed.is_empty());
     let open = quota(begun, all)
-        .max(1)
+        .max(stand_ins)
         .saturating_sub(updated + entrants.len());
     if (1..others.len()).contains(&open) {
         // A site that runs an untried revision comes first, so that the others are spared. Then only one that is ready can show

@@ -224,3 +224,18 @@ fn sites_that_leave_one_after_the_other_count_together_until_a_quiet_day_has_pas
     pass_a_day(&mut shops);
     assert_eq!(leave(&mut shops, "s3"), 2);
 }
+
+#[test]
+fn a_promote_updates_the_next_wave_while_sites_await_a_prune() {
+    let mut shops = Shops::of(5);
+    shops.apply("2", PILOT).unwrap();
+    shops.run(3);
+    for site in ["s3", "s4"] {
+        shops.relabel(site, "kiosk");
+    }
+    shops.run(3);
+    assert!(shops.hold().contains("no longer match"), "{}", shops.hold());
+    shops.steer(FleetStep::Promote).unwrap();
+    shops.run(3);
+    assert_eq!(shops.updated(), ["s0", "s1", "s2"]);
+}
