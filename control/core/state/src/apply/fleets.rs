@@ -330,7 +330,13 @@ fn put_member(
         used.revision = new.secrets.get(&used.name).copied().or(used.revision);
     }
     let member = fleets::member(kb, name, cluster);
-    let old = member.and_then(|it| revisions?.get(&fleets::revision_of(it)));
+    let renews = kb.meta.supports(Feature::Renewals);
+    // A member from a lost history may have the number of another revision. The site's record has its last known one.
+    let recorded = kb.fleets.get(name).and_then(|it| it.sites.get(cluster));
+    let recorded = recorded.filter(|it| renews && it.refusal.is_none());
+    let old = member.map(|it| recorded.map_or(fleets::revision_of(it), |it| it.revision));
+    let old = old.and_then(|it| revisions?.get(&it));
+    let images = new.images.clone();
     let restarted = spec.services.keys().filter(|service| {
         let (was, is) = (
             old.and_then(|it| it.restarts.get(*service)),
@@ -353,8 +359,16 @@ fn put_member(
     for service in restarted {
         restarts::restart(kb, &service).map_err(|it| it.to_string())?;
     }
-    for service in spec.services.keys() {
-        share_image(kb, &spec.name.service(service));
+    for (service, goal) in &spec.services {
+        let name = spec.name.service(service);
+        share_image(kb, &name);
+        // A restart in a lost history leaves another digest behind the same template. A job is not run again for that.
+        let own = (kb.applications.service(&name)).and_then(|it| it.versions.image.as_ref());
+        let differs = own.zip(images.get(service));
+        let differs = differs.is_some_and(|(own, due)| own.digest != due.digest);
+        if renews && differs && goal.runtime.restart.is_always() {
+            restarts::restart(kb, &name).map_err(|it| it.to_string())?;
+        }
     }
     Ok(())
 }
