@@ -284,6 +284,8 @@ impl WaveOracle {
         self.has_lost_history = true;
         if lost.replaced != self.record.replaced {
             // The restarts of a lost `--now` go on.
+            let value = lost.replaced.map(|it| it.1);
+            self.record.substitutes.extend(value);
             let running = self.sites.iter_mut().flat_map(|it| &mut it.running);
             running.for_each(|it| {
                 it.is_good &= it.secret.is_none() || it.secret == lost.intent.secret
