@@ -38,10 +38,17 @@ const LOAD: Duration = Duration::from_millis(250);
 const SMOKE_LOAD: Duration = Duration::from_millis(20);
 
 /// The metrics of `tunnel` that are compared with the plain tunnel alone, and not with wireguard-go.
-const PLAIN_ONLY: [Metric; 2] = [Metric::RequestResponse, Metric::Connections];
+const PLAIN_ONLY: [Metric; 1] = [Metric::RequestResponse];
 
-/// The metrics of `tunnel` that measure bulk streams.
-const STREAMS: [Metric; 3] = [Metric::Throughput, Metric::Streams, Metric::CpuPerGb];
+/// The metrics of `tunnel` that fill its queues.
+const STREAMS: [Metric; 6] = [
+    Metric::Throughput,
+    Metric::Streams,
+    Metric::CpuPerGb,
+    Metric::Datagrams,
+    Metric::Video,
+    Metric::Trains,
+];
 
 /// Measures Weft beside its peers.
 #[derive(Debug, Parser)]
@@ -404,18 +411,37 @@ impl Bench {
         let vip_and_go = &Vec::from_iter([&vip].into_iter().chain(&go));
         compare(
             all.as_slice(),
-            &[Metric::Throughput, Metric::Latency, Metric::DelayBesideBulk],
+            &[
+                Metric::Throughput,
+                Metric::Latency,
+                Metric::DelayBesideBulk,
+                Metric::Connections,
+            ],
         )?;
         compare(&[&plain, &vip], &PLAIN_ONLY)?;
-        compare(vip_and_go, &[Metric::Streams])?;
+        compare(
+            vip_and_go,
+            &[
+                Metric::Streams,
+                Metric::Datagrams,
+                Metric::Video,
+                Metric::Trains,
+            ],
+        )?;
         if !vip.tunnels.is_empty() {
             compare(vip_and_go, &[Metric::CpuPerGb])?;
         }
         drop((plain, vip, go, older));
-        if self.metric.is_empty() {
+        if !self.metrics(&[Metric::Throughput]).is_empty() {
             let relayed = tunnel::relayed::vip(&self.binaries)?;
             compare(&[&relayed], &[Metric::Throughput])?;
-            drop(relayed);
+        }
+        if !self.metrics(&[Metric::Flows]).is_empty() {
+            let peers = if self.smoke { 1 } else { tunnel::star::PEERS };
+            let programs = (self.binaries.as_path(), wireguard_go);
+            tunnel::star::measure(programs, peers, self.rounds_of(4 * LOAD), &mut figures)?;
+        }
+        if self.metric.is_empty() {
             tunnel::idle::measure(&self.binaries, wireguard_go, self.rounds, &mut figures)?;
         }
         Ok(BenchResult {

@@ -48,6 +48,8 @@ enum Bound {
     AtMost(f64),
     /// Units of the metric, in every round.
     NeverMore(f64),
+    /// The worst round, as a share of the median.
+    WorstAtLeast(f64),
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize)]
@@ -178,6 +180,17 @@ pub(crate) const TUNNEL: &[Gate] = &[
     by_wireguard_go(Metric::CpuPerGb, Bound::RatioAtMost(0.62)),
     by_wireguard_go(Metric::Latency, Bound::RatioAtMost(0.55)),
     by_wireguard_go(Metric::DelayBesideBulk, Bound::RatioAtMost(0.33)),
+    by_wireguard_go(Metric::Datagrams, Bound::RatioAtLeast(2.0)),
+    by_wireguard_go(Metric::Video, Bound::RatioAtLeast(2.0)),
+    by_wireguard_go(Metric::Trains, Bound::RatioAtLeast(2.0)),
+    by_wireguard_go(Metric::Connections, Bound::RatioAtLeast(2.0)),
+    by_wireguard_go(Metric::Flows, Bound::RatioAtLeast(2.0)),
+    Gate {
+        case: Some(tunnel::VIP_RELAYED),
+        metric: Some(Metric::Throughput.name()),
+        against: GateBaseline::Nothing,
+        bound: Bound::WorstAtLeast(0.5),
+    },
 ];
 
 const fn by_wireguard_go(metric: Metric, bound: Bound) -> Gate {
@@ -379,10 +392,10 @@ impl Gate {
         let compare = match self.bound {
             Bound::RatioAtLeast(_) | Bound::RatioAtMost(_) => |own: f64, other: f64| own / other,
             Bound::MoreAtMost(_) => |own: f64, other: f64| own - other,
-            Bound::AtMost(_) | Bound::NeverMore(_) => |own: f64, _| own,
+            Bound::AtMost(_) | Bound::NeverMore(_) | Bound::WorstAtLeast(_) => |own: f64, _| own,
         };
         let value = match self.bound {
-            Bound::NeverMore(_) => figures.range(own)?,
+            Bound::NeverMore(_) | Bound::WorstAtLeast(_) => figures.range(own)?,
             _ => figures.compare(own, reference, compare)?,
         };
         let (bound, passes) = match self.bound {
@@ -391,6 +404,10 @@ impl Gate {
             Bound::MoreAtMost(most) => (format!("+{most:.1} at most"), value.high <= most),
             Bound::AtMost(most) => (format!("<= {most:.0}"), value.high <= most),
             Bound::NeverMore(most) => (format!("always <= {most:.0}"), value.high <= most),
+            Bound::WorstAtLeast(share) => (
+                format!("always >= {share:.2} of its median"),
+                value.low >= share * value.median,
+            ),
         };
         Some(Verdict {
             gate: format!("{} of {}{name} {bound}", own.metric, own.case),

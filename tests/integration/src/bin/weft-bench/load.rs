@@ -1,5 +1,5 @@
 //! The loads: a TCP stream, a ping-pong of one byte, connections, one after the other, that carry one byte, and
-//! small datagrams.
+//! datagrams.
 //!
 //! Client and server are threads of this process, each in its pod's namespace, with plain blocking sockets. They run on
 //! two CPUs or share one. A cross-CPU wake-up costs the same on every path, on a virtual machine more than the path
@@ -19,6 +19,7 @@ use serde::Serialize;
 use weft_tests::Netns;
 
 mod bulk;
+pub(crate) mod flows;
 mod tcp;
 mod udp;
 
@@ -48,6 +49,15 @@ pub(crate) enum Metric {
     /// Small datagrams of one socket to one socket that were read, per second.
     #[value(name = "udp")]
     Datagrams,
+    /// [`Metric::Datagrams`] of 1,200 bytes, Gbit/s.
+    #[value(name = "udp_1200")]
+    Video,
+    /// The same, sent and read in trains (`UDP_SEGMENT`, `UDP_GRO`) as QUIC does.
+    #[value(name = "udp_1200_gso")]
+    Trains,
+    /// Exchanges of 1,200 bytes on 1,000 connections to many nodes, per second.
+    #[value(name = "flows_1000")]
+    Flows,
     /// Four TCP streams together, Gbit/s.
     #[value(name = "throughput_4")]
     Streams,
@@ -59,7 +69,7 @@ pub(crate) enum Metric {
 }
 
 impl Metric {
-    pub(crate) const ALL: [Self; 10] = [
+    pub(crate) const ALL: [Self; 13] = [
         Self::Throughput,
         Self::RequestResponse,
         Self::Latency,
@@ -67,6 +77,9 @@ impl Metric {
         Self::RequestResponseOneCpu,
         Self::ConnectionsOneCpu,
         Self::Datagrams,
+        Self::Video,
+        Self::Trains,
+        Self::Flows,
         Self::Streams,
         Self::CpuPerGb,
         Self::DelayBesideBulk,
@@ -81,6 +94,9 @@ impl Metric {
             Self::RequestResponseOneCpu => "request_response_one_cpu",
             Self::ConnectionsOneCpu => "connections_one_cpu",
             Self::Datagrams => "udp",
+            Self::Video => "udp_1200",
+            Self::Trains => "udp_1200_gso",
+            Self::Flows => "flows_1000",
             Self::Streams => "throughput_4",
             Self::CpuPerGb => "cpu_per_gb",
             Self::DelayBesideBulk => "p50_beside_bulk",
@@ -89,13 +105,14 @@ impl Metric {
 
     pub(crate) const fn unit(self) -> &'static str {
         match self {
-            Self::Throughput | Self::Streams => "Gbit/s",
+            Self::Throughput | Self::Streams | Self::Video | Self::Trains => "Gbit/s",
             Self::Latency | Self::DelayBesideBulk => "us",
             Self::CpuPerGb => "s/GB",
             Self::RequestResponse
             | Self::Connections
             | Self::RequestResponseOneCpu
             | Self::ConnectionsOneCpu
+            | Self::Flows
             | Self::Datagrams => "1/s",
         }
     }
@@ -104,9 +121,9 @@ impl Metric {
     /// the cases differ. Streams take longer turns: they have queues to fill.
     pub(crate) const fn turns(self) -> u32 {
         match self {
-            Self::DelayBesideBulk => 1,
+            Self::DelayBesideBulk | Self::Flows => 1,
             Self::CpuPerGb => 2,
-            Self::Datagrams | Self::Streams => 5,
+            Self::Datagrams | Self::Video | Self::Trains | Self::Streams => 5,
             Self::Throughput => 8,
             Self::Latency => 25,
             Self::RequestResponse
@@ -114,6 +131,10 @@ impl Metric {
             | Self::RequestResponseOneCpu
             | Self::ConnectionsOneCpu => 50,
         }
+    }
+
+    pub(crate) const fn is_udp(self) -> bool {
+        matches!(self, Self::Datagrams | Self::Video | Self::Trains)
     }
 
     /// The CPUs of the client and of the server.
@@ -137,6 +158,9 @@ impl Metric {
             Self::Streams => 5008,
             Self::CpuPerGb => 5009,
             Self::DelayBesideBulk => 5010,
+            Self::Video => 5011,
+            Self::Trains => 5012,
+            Self::Flows => 5013,
         }
     }
 }
@@ -195,7 +219,7 @@ impl Path<'_> {
 /// Loads the path for `time` and returns the value in the metric's unit.
 pub(crate) fn measure(path: &Path<'_>, metric: Metric, time: Duration) -> Result<f64> {
     match metric {
-        Metric::Datagrams => udp::measure(path, time),
+        _ if metric.is_udp() => udp::measure(path, metric, time),
         Metric::Streams => bulk::throughput(path, time),
         Metric::DelayBesideBulk => bulk::delay(path, time),
         _ => tcp::measure(path, metric, time),

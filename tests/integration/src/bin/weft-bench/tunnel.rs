@@ -36,6 +36,7 @@ use crate::{
 pub(crate) mod idle;
 mod process;
 pub(crate) mod relayed;
+pub(crate) mod star;
 
 pub(crate) const VIP_USERSPACE: &str = "vip, userspace tunnel";
 pub(crate) const VIP_KERNEL: &str = "vip, kernel tunnel";
@@ -120,19 +121,7 @@ pub(crate) fn older(binaries: &Path) -> Result<Case> {
 /// Two nodes that route into wireguard-go, and a pod on each.
 pub(crate) fn wireguard_go(program: &Path) -> Result<Case> {
     let (nodes, [client, server]) = routed("tunnel-go")?;
-    let start = |netns| TunnelProcess::wireguard_go(netns, program);
-    let ends = [start(&nodes[0])?, start(&nodes[1])?];
-    for (here, there, number) in [(0, 1, 2), (1, 0, 1)] {
-        let device = ends[there].get()?;
-        let key = device.public_key.context("wireguard-go has no key")?;
-        let port = device.listen_port.context("wireguard-go has no port")?;
-        let mut peer = PeerConfigBuilder::new(&key).set_endpoint((underlay(number), port).into());
-        for net in pod_addresses(number).into_iter().map(ipnet::IpNet::from) {
-            peer = peer.add_allowed_ip(net.addr(), net.prefix_len());
-            nodes[here].ip(&format!("route add {net} dev {}", ends[here].device))?;
-        }
-        ends[here].apply(DeviceUpdate::new().add_peer(peer))?;
-    }
+    let ends = join_by_wireguard_go(&nodes, program)?;
     reached(Case {
         name: WIREGUARD_GO,
         machines: vec![],
@@ -145,17 +134,41 @@ pub(crate) fn wireguard_go(program: &Path) -> Result<Case> {
     })
 }
 
-/// Two joined nodes without Weft, and their pods, which have the tunnel's MTU.
+/// Starts wireguard-go on each node, and makes the first a peer of all others.
+fn join_by_wireguard_go(nodes: &[Netns], program: &Path) -> Result<Vec<TunnelProcess>> {
+    let start = |netns| TunnelProcess::wireguard_go(netns, program);
+    let ends = nodes.iter().map(start).collect::<Result<Vec<_>>>()?;
+    for (here, there) in (1..nodes.len()).flat_map(|it| [(0, it), (it, 0)]) {
+        let (device, number) = (ends[there].get()?, there as u8 + 1);
+        let key = device.public_key.context("wireguard-go has no key")?;
+        let port = device.listen_port.context("wireguard-go has no port")?;
+        let mut peer = PeerConfigBuilder::new(&key).set_endpoint((underlay(number), port).into());
+        for net in pod_addresses(number).into_iter().map(ipnet::IpNet::from) {
+            peer = peer.add_allowed_ip(net.addr(), net.prefix_len());
+            nodes[here].ip(&format!("route add {net} dev {}", ends[here].device))?;
+        }
+        ends[here].apply(DeviceUpdate::new().add_peer(peer))?;
+    }
+    Ok(ends)
+}
+
+/// Two joined nodes without Weft, and their pods.
 fn routed(label: &str) -> Result<([Netns; 2], [Netns; 2])> {
     let (nodes, pods) = (joined(label)?, [pod(label)?, pod(label)?]);
-    for ((netns, pod), number) in nodes.iter().zip(&pods).zip([1, 2]) {
+    route(&nodes, &pods)?;
+    Ok((nodes, pods))
+}
+
+/// Gives each node its underlay address and its pod, which has the tunnel's MTU.
+fn route(nodes: &[Netns], pods: &[Netns]) -> Result<()> {
+    for ((netns, pod), number) in nodes.iter().zip(pods).zip(1..) {
         wire(netns, pod, number)?;
         let mtu = mtu_over(UNDERLAY_MTU);
         pod.ip(&format!("link set eth0 mtu {mtu}"))?;
         netns.ip(&format!("link set pod{number} mtu {mtu}"))?;
         topology::address(netns, "up0", &format!("{}/24", underlay(number)))?;
     }
-    Ok((nodes, pods))
+    Ok(())
 }
 
 /// Waits until the case carries both families.

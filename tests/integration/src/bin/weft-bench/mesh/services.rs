@@ -40,7 +40,7 @@ pub(super) fn loaded(backends: &[Attachment]) -> Service {
         backends,
     );
     for port in &mut service.ports {
-        if port.port == Metric::Datagrams.port() {
+        if (Metric::ALL.iter()).any(|it| it.is_udp() && it.port() == port.port) {
             port.protocol = Protocol::Udp;
         }
     }
