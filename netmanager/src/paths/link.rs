@@ -22,6 +22,11 @@ const STALL_TIMEOUT: Duration = Duration::from_millis(1_100);
 const TRIAL: Duration = Duration::from_millis(2_500);
 /// Bytes that a trial copies to each candidate.
 const TRIAL_BYTES: usize = 2 << 20;
+/// A link is busy if it has passed [`BUSY_BYTES`] to the shim in this period or the last. A train counts as at least
+/// [`TRAIN_BYTES`], so that a stream's acknowledgements do too: 4 Mbit/s, or 250 packets a second.
+const BUSY_PERIOD: Duration = Duration::from_millis(250);
+const BUSY_BYTES: usize = 128 << 10;
+const TRAIN_BYTES: usize = 2 << 10;
 /// Back-off between trials. It grows past the 30 s for which a NAT keeps the mapping of an unanswered datagram.
 const MIN_BACKOFF: Duration = Duration::from_secs(1);
 const MAX_BACKOFF: Duration = Duration::from_secs(120);
@@ -105,6 +110,8 @@ pub(super) struct Link {
     is_doubtful: bool,
     trial_ends: Duration,
     trial_bytes: usize,
+    /// The number of the present [`BUSY_PERIOD`], and the bytes of the last one and of this.
+    load: (u128, [usize; 2]),
     next_trial: Duration,
     backoff: Duration,
     handshake: Option<Handshake>,
@@ -263,6 +270,18 @@ impl Link {
             true => Copies::NewTrial,
             false => Copies::Trial,
         }
+    }
+
+    /// Counts a train that reached the shim. True if delaying it would stall a stream.
+    pub(super) fn note_load(&mut self, bytes: usize, now: Duration) -> bool {
+        let period = now.as_millis() / BUSY_PERIOD.as_millis();
+        let [last, this] = match (period.saturating_sub(self.load.0), self.load.1) {
+            (0, both) => both,
+            (1, [_, last]) => [last, 0],
+            _ => [0, 0],
+        };
+        self.load = (period, [last, this + bytes.max(TRAIN_BYTES)]);
+        last.max(this) >= BUSY_BYTES
     }
 
     /// The peer has begun or joined a trial. Returns false if one began here too recently to count as another.

@@ -35,7 +35,8 @@ mod surveys;
 
 /// The longest sleep between checks of the relays' timers, while relays are needed.
 const TICK: Duration = Duration::from_millis(200);
-/// A copied datagram goes to the relay this much later, so a direct path wins unless it is slower by more.
+/// A copied datagram goes to the relay this much later, so a direct path wins unless it is slower by more. A busy link
+/// gives none, since that would stall its streams for the length of each trial.
 const HEAD_START: Duration = Duration::from_millis(20);
 /// Addresses learnt from peers that count as candidates. Behind a NAT with random ports each peer sees another.
 const MAX_SEEN: usize = 3;
@@ -235,6 +236,7 @@ impl Manager {
         let Some(peer) = self.peers.get_mut(&id) else {
             return;
         };
+        let is_busy = peer.link.note_load(train.bytes().len(), now);
         let copies = peer.link.copies(train.bytes().len(), relay, now);
         if copies == Copies::NewTrial && self.relay(id, Body::Offer(self.own_candidates(id)), now) {
             tracing::debug!(
@@ -259,7 +261,7 @@ impl Manager {
         if relay == Relay::Absent {
             return;
         }
-        if copies != Copies::None {
+        if copies != Copies::None && !is_busy {
             self.delayed.push_back((now + HEAD_START, id, train));
         } else if self.delayed.iter().any(|(_, other, _)| *other == id) {
             self.delayed.push_back((now, id, train));

@@ -185,3 +185,15 @@ fn an_initiation_is_repeated_until_the_device_sends_something_else() {
         assert_eq!(link.next_handshake(), None);
     }
 }
+
+#[test]
+fn a_stream_and_its_acknowledgements_are_busy_and_calls_are_not() {
+    for (bytes, interval_ms, is_busy) in [(96, 1, true), (65_000, 50, true), (1_400, 10, false)] {
+        let mut link = Link::new(1, 2);
+        for now in (0..3_000).step_by(interval_ms) {
+            let found = link.note_load(bytes, ms(now));
+            assert!(now < 250 || found == is_busy, "{bytes} bytes at {now} ms");
+        }
+        assert!(!link.note_load(bytes, ms(3_500)), "after a pause");
+    }
+}
