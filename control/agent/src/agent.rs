@@ -137,7 +137,7 @@ impl Agent {
         folder.hold_run_dir()?;
         let scheduler = self.driver.subscribe().scheduler;
         let declared = scheduler.as_ref().map(|it| it.declared.clone());
-        let members = watch::Sender::new(self.config.capacity());
+        let members = watch::Sender::new(self.config.capacity(folder.state.as_deref()));
         let node_pods = watch::Sender::default();
         let (nodes, pods) = match scheduler {
             Some(scheduler) => (scheduler.nodes, Some(node_pods.subscribe())),

@@ -220,9 +220,9 @@ impl Config {
     }
 
     #[must_use]
-    pub fn capacity(&self) -> BTreeMap<String, Requests> {
+    pub fn capacity(&self, state: Option<&Path>) -> BTreeMap<String, Requests> {
         match &self.driver {
-            DriverConfig::Local(local) => local.capacity(),
+            DriverConfig::Local(local) => local.capacity(state),
             DriverConfig::Kubernetes(_) => BTreeMap::new(),
         }
     }
@@ -350,7 +350,7 @@ driver:
 
     #[test]
     fn a_configuration_has_units_with_and_without_quotes() {
-        let capacity = parse(GOOD).unwrap().capacity();
+        let capacity = parse(GOOD).unwrap().capacity(None);
         let both = ["edge-1", "edge-2"].map(|name| capacity[name]);
         assert_eq!(both.map(|node| node.cpu.as_milli()), [2000, 500]);
         assert_eq!(both.map(|node| node.memory.get()), [4 << 30, 64 << 20]);
@@ -364,7 +364,7 @@ driver:
             "{head}driver: {{ kubernetes: {{ network: weft }} }}"
         ))
         .unwrap();
-        assert_eq!(config.capacity(), BTreeMap::new());
+        assert_eq!(config.capacity(None), BTreeMap::new());
         assert_eq!(config.driver.run_dir(), Path::new("/run/weft/agent"));
         let error = parse(&format!("{head}driver: {{ kubernetes: {{ nodes: [] }} }}")).unwrap_err();
         assert!(error.contains("nodes"), "{error}");
@@ -482,14 +482,14 @@ driver:
     fn an_agent_may_have_no_node_and_a_worker_has_one() {
         let (head, nodes) = GOOD.split_once("nodes:").unwrap();
         let agent = parse(&format!("{head}nodes: []")).unwrap();
-        assert_eq!(agent.capacity(), BTreeMap::new());
+        assert_eq!(agent.capacity(None), BTreeMap::new());
         let (_, driver) = head.split_once("driver:").unwrap();
         let worker = |nodes: &str| {
             let text = format!("driver:{driver}nodes:{nodes}");
             WorkerConfig::parse(&text, Path::new("worker.yaml")).map_err(|it| it.to_string())
         };
         let one = worker(" [{ name: pi, cni_socket: /s, labels: { room: lab } }]").unwrap();
-        assert!(one.local.capacity()["pi"].cpu > Cpu::milli(0));
+        assert!(one.local.capacity(None)["pi"].cpu > Cpu::milli(0));
         for nodes in [nodes, " []"] {
             let error = worker(nodes).unwrap_err();
             assert!(error.contains("exactly one node"), "{error}");

@@ -174,7 +174,10 @@ impl NodeAllocator {
             return "the cluster has no node: add one with weft node join".to_owned();
         }
         let mut text = match eligibility.barred.len() < self.nodes.len() {
-            true => format!("it asks for {} and no node has that:", amounts(wanted)),
+            true => format!(
+                "it asks for {} and no node has that:",
+                amounts(wanted, wanted)
+            ),
             false => "no node takes it:".to_owned(),
         };
         for (name, space) in &self.nodes {
@@ -186,8 +189,8 @@ impl NodeAllocator {
                 write!(
                     text,
                     " {name} has {} of {} left;",
-                    amounts(space.free()),
-                    amounts(space.capacity)
+                    amounts(space.free(), wanted),
+                    amounts(space.capacity, wanted)
                 )
             } else {
                 write!(text, " {name} is not ready;")
@@ -214,6 +217,7 @@ impl NodeAllocation {
         booked.cpu <= self.capacity.cpu
             && booked.memory <= self.capacity.memory
             && booked.gpus <= self.capacity.gpus
+            && booked.disk <= self.capacity.disk
     }
 
     fn free(&self) -> Requests {
@@ -223,14 +227,19 @@ impl NodeAllocation {
             cpu: Cpu::milli(cpu.as_milli().saturating_sub(booked.cpu.as_milli())),
             memory: Bytes::new(memory.get().saturating_sub(booked.memory.get())),
             gpus: self.capacity.gpus.saturating_sub(booked.gpus),
+            disk: Bytes::new(self.capacity.disk.get().saturating_sub(booked.disk.get())),
         }
     }
 }
 
-fn amounts(requests: Requests) -> String {
+/// Disk is named only if it is `wanted`.
+fn amounts(requests: Requests, wanted: Requests) -> String {
     let mut text = format!("{} cpu and {} memory", requests.cpu, requests.memory);
     if requests.gpus > 0 {
         let _ = write!(text, " and {} gpus", requests.gpus);
+    }
+    if wanted.disk > Bytes::default() {
+        let _ = write!(text, " and {} ephemeralStorage", requests.disk);
     }
     text
 }
@@ -243,7 +252,7 @@ mod tests {
         Requests {
             cpu: Cpu::milli(cpu),
             memory: Bytes::new(1 << 20),
-            gpus: 0,
+            ..Requests::default()
         }
     }
 
@@ -271,12 +280,30 @@ mod tests {
             cpu: Cpu::milli(1000),
             memory: Bytes::new(1 << 30),
             gpus: 0,
+            disk: Bytes::new(10 << 30),
         };
         let mut room = NodeAllocator::default();
         room.add("n1", Schedulability::Ready, capacity);
         room.add("n2", Schedulability::Ready, capacity);
         room.add("n3", Schedulability::Away, capacity);
         room
+    }
+
+    #[test]
+    fn requests_for_disk_add_up_on_a_node() {
+        let (mut room, all) = (room(), Eligibility::default());
+        let wanted = Requests {
+            disk: Bytes::new(6 << 30),
+            ..Requests::default()
+        };
+        room.book("n1", &id("a"), wanted, Booking::Held);
+        let find = |room: &NodeAllocator| room.find(&id("b"), (wanted, None), &all);
+        assert_eq!(find(&room), NodeChoice::Node("n2".to_owned()));
+        room.book("n2", &id("c"), wanted, Booking::Held);
+        let NodeChoice::Full(reason) = find(&room) else {
+            panic!("{:?}", find(&room));
+        };
+        assert!(reason.contains("and 4Gi ephemeralStorage of"), "{reason}");
     }
 
     #[test]

@@ -244,6 +244,7 @@ mod tests {
             cpu: Cpu::milli(cpu),
             memory: Bytes::new(1 << 30),
             gpus: 1,
+            ..Requests::default()
         };
         let policy = Policy {
             namespaces: Some(BTreeSet::from(["bank".to_owned(), "shop".to_owned()])),

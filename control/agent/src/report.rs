@@ -130,6 +130,7 @@ fn node_report(view: &View<'_>, node: &Node) -> NodeReport {
         cpu_milli: node.capacity.cpu.as_milli(),
         memory_bytes: node.capacity.memory.get(),
         gpus: node.capacity.gpus,
+        disk_bytes: node.capacity.disk.get(),
         public_key: hello
             .map(|hello| hello.public_key.clone())
             .unwrap_or_default(),

@@ -144,6 +144,7 @@ fn a_report_has_a_golden_file() {
         cpu_milli: 2000,
         memory_bytes: 4 << 30,
         gpus: 0,
+        disk_bytes: 0,
         public_key: "cHVibGljIGtleQ==".to_owned(),
         tunnel: Some("192.0.2.1:51900".parse().expect("a socket address")),
         underlay: vec![ip("192.0.2.1")],
@@ -272,7 +273,7 @@ fn a_leads_messages_have_golden_files() {
         requests: Requests {
             cpu: Cpu::milli(250),
             memory: Bytes::new(64 << 20),
-            gpus: 0,
+            ..Requests::default()
         },
         ports: vec![Port {
             name: "http".parse().expect("a name"),

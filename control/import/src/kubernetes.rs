@@ -84,7 +84,7 @@ const UNREAD: Unread = Unread {
             "the mesh assigns addresses: call the service by name",
         ),
         (
-            "sizeLimit ephemeral-storage",
+            "sizeLimit",
             "scratch space is on the node's disk, without a limit: an emptyDir with medium: Memory has one",
         ),
         (

@@ -7,7 +7,7 @@ use std::{
 
 use control_model::{
     goal::{
-        Bandwidth, Distance, Grant, Grantee, Ingress, Latency, PolicyName, Restart,
+        Bandwidth, Bytes, Distance, Grant, Grantee, Ingress, Latency, PolicyName, Restart,
         location::{Area, Location},
     },
     name::{Name, ServiceName},
@@ -35,10 +35,6 @@ const UNREAD: Unread = Unread {
         (
             "vcpus",
             "Oakestra reserves no cores, so none are requested: set requests.cpu in the goal file to reserve some",
-        ),
-        (
-            "storage",
-            "Weft places by the size of persistent volumes, and the service has none",
         ),
         (
             "rigidness",
@@ -221,20 +217,7 @@ fn program(service: &mut ServiceDraft<'_>) {
             volume.changed(
                 "Weft has no CSI drivers, so the service gets a new persistent volume on its node",
             );
-            // The first one stands for all.
-            let is_first = service
-                .goal
-                .runtime
-                .volumes
-                .iter()
-                .all(|it| it.size.is_none());
-            let size = is_first
-                .then(|| amount(source.get("storage")))
-                .flatten()
-                .map(|mb| number::ceil(mb * number::MI));
-            service.mount(id, path).size = size
-                .filter(|it| *it > 0)
-                .map(control_model::goal::Bytes::new);
+            service.mount(id, path);
         }
     }
 }
@@ -294,10 +277,17 @@ fn convergence(service: &mut ServiceDraft<'_>) {
 
 fn placement(service: &mut ServiceDraft<'_>) {
     let source = service.source;
-    for field in ["vcpus", "storage"].map(|key| source.get(key)) {
-        if field.peek().and_then(number::whole) == Some(0) {
-            field.accept();
-        }
+    let cpus = source.get("vcpus");
+    if cpus.peek().and_then(number::whole) == Some(0) {
+        cpus.accept();
+    }
+    // The first persistent volume stands for all. Without one, the service writes to its node's disk.
+    let storage = amount(source.get("storage")).map(|mb| number::ceil(mb * number::MI));
+    let storage = storage.filter(|it| *it > 0).map(Bytes::new);
+    let mut volumes = service.goal.runtime.volumes.iter_mut();
+    match volumes.find(|it| it.host_path.is_none()) {
+        Some(volume) => volume.size = storage,
+        None => service.goal.requests.disk = storage.unwrap_or_default(),
     }
     service.set_memory(
         amount(source.get("memory")).map(|mb| number::ceil(mb * number::MI)),

@@ -1157,6 +1157,9 @@ spec:
                         cpu:
                           description: "CPU: `250m`, `2`."
                           x-kubernetes-preserve-unknown-fields: true
+                        ephemeralStorage:
+                          description: "Disk for the writable layer, temporary files and logs: `2Gi`. It is reserved, and no limit."
+                          x-kubernetes-int-or-string: true
                         gpu:
                           description: GPUs.
                           type: integer

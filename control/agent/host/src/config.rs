@@ -1,11 +1,16 @@
 //! The host driver's part of the agent's and the worker's files.
 
-use std::{collections::BTreeMap, fmt, path::PathBuf, str::FromStr};
+use std::{
+    collections::BTreeMap,
+    fmt,
+    path::{Path, PathBuf},
+    str::FromStr,
+};
 
 use control_model::goal::{Bytes, Cpu, Requests, runtime::Egress};
 use serde::{Deserialize, Deserializer, de};
 
-mod capacity;
+pub(crate) mod capacity;
 
 /// The local driver: processes in network namespaces of this machine.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
@@ -57,9 +62,15 @@ pub struct LocalNode {
 }
 
 impl LocalConfig {
+    /// Each node's capacity. `state` is the agent's state directory.
     #[must_use]
-    pub fn capacity(&self) -> BTreeMap<String, Requests> {
-        capacity::divide(&self.nodes, capacity::of_machine())
+    pub fn capacity(&self, state: Option<&Path>) -> BTreeMap<String, Requests> {
+        capacity::divide(&self.nodes, capacity::of_machine(&self.data_path(state)))
+    }
+
+    pub(crate) fn data_path(&self, state: Option<&Path>) -> PathBuf {
+        let default = || state.unwrap_or(&self.run_dir).join("instances");
+        self.data_dir.clone().unwrap_or_else(default)
     }
 }
 

@@ -1,10 +1,10 @@
 //! Reports the free disk, and notices that the machine is short of disk or memory.
 
-use std::{fs, io, path::Path, sync::Weak, time::Duration};
+use std::{fs, io, sync::Weak, time::Duration};
 
 use control_model::host::Pressure;
 
-use crate::shared::Shared;
+use crate::{config::capacity::disk, shared::Shared};
 
 const INTERVAL: Duration = Duration::from_secs(2);
 /// The least free space, unless that is more than a twentieth of the disk. It equals a lead's reserve.
@@ -64,15 +64,6 @@ fn judge(
     let disk =
         disk.and_then(|(free, size)| is_short(Pressure::Disk, free, DISK_BYTES.min(size / 20)));
     disk.or_else(|| is_short(Pressure::Memory, memory?, MEMORY_BYTES))
-}
-
-/// The free and the total bytes of the file system.
-fn disk(dir: &Path) -> Option<(u64, u64)> {
-    let stats = rustix::fs::statvfs(dir).ok()?;
-    Some((
-        stats.f_bavail.saturating_mul(stats.f_frsize),
-        stats.f_blocks.saturating_mul(stats.f_frsize),
-    ))
 }
 
 fn memory() -> Option<u64> {

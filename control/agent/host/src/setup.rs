@@ -106,7 +106,7 @@ pub(crate) fn open(config: &LocalConfig, paths: AgentPaths) -> Result<Opened, Lo
     let lock = lock.ok_or_else(|| LocalError::Busy {
         path: config.run_dir.clone(),
     })?;
-    let (data, data_lock) = data_dir(config, paths.state)?;
+    let (data, data_lock) = data_dir(config, paths.state.as_deref())?;
     check_plugin(&config.cni_plugin)?;
     if let Err(error) = signals::catch_ignored() {
         tracing::warn!(%error, "failed to reset ignored signals: instances will ignore the same signals as this process");
@@ -179,10 +179,9 @@ fn lock(dir: &Path) -> io::Result<Option<Flock<File>>> {
 /// The directory for private directories and volumes; on disk if the agent has a directory there.
 fn data_dir(
     config: &LocalConfig,
-    state: Option<PathBuf>,
+    state: Option<&Path>,
 ) -> Result<(PathBuf, Flock<File>), LocalError> {
-    let dir = config.data_dir.clone();
-    let dir = dir.unwrap_or_else(|| state.unwrap_or(config.run_dir.clone()).join("instances"));
+    let dir = config.data_path(state);
     let error = |source| LocalError::DataDir {
         path: dir.clone(),
         source,

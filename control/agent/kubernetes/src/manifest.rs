@@ -624,7 +624,13 @@ fn resources(run: &Run) -> Value {
         }
         amounts
     };
-    let asked = amounts(requests.cpu, requests.memory);
+    let mut asked = amounts(requests.cpu, requests.memory);
+    if requests.disk > Bytes::default() {
+        asked.insert(
+            "ephemeral-storage".to_owned(),
+            json!(quantity(requests.disk)),
+        );
+    }
     // The memory limit defaults to the request.
     let memory = Some(limits.memory).filter(|it| *it > Bytes::default());
     let mut most = amounts(limits.cpu, memory.unwrap_or(requests.memory));

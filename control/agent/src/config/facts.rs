@@ -83,6 +83,7 @@ fn node_pools<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<NodePool
                 cpu,
                 memory,
                 gpus: it.gpus,
+                ..Requests::default()
             }),
             max_nodes: it.max_nodes,
         })

@@ -132,7 +132,7 @@ pub(crate) fn needs(cpu: u64) -> Requests {
     Requests {
         cpu: Cpu::milli(cpu),
         memory: Bytes::new(0),
-        gpus: 0,
+        ..Requests::default()
     }
 }
 

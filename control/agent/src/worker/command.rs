@@ -174,6 +174,7 @@ impl Host {
         let tls = credentials
             .client(&[b"h2"], move |role| *role == agent)
             .map_err(|source| WorkerError::Tls { source })?;
+        let capacity = self.config.local.capacity(Some(&self.state));
         let successor = Successor {
             cluster,
             worker: self.config.clone(),
@@ -193,7 +194,7 @@ impl Host {
         let worker = Worker {
             node: WorkerNode {
                 name: own.name.clone(),
-                capacity: self.config.local.capacity()[&own.name],
+                capacity: capacity[&own.name],
                 labels: own.labels.clone(),
             },
             owner: credentials.identity.to_string(),

@@ -180,7 +180,7 @@ fn run(writers: Writers) -> Want {
         requests: Requests {
             cpu: Cpu::milli(600),
             memory: Bytes::new(1 << 20),
-            gpus: 0,
+            ..Requests::default()
         },
         writers,
         ..Run::default()

@@ -48,7 +48,7 @@ impl RunningWorker {
                 capacity: Requests {
                     cpu: Cpu::milli(4_000),
                     memory: Bytes::new(1 << 30),
-                    gpus: 0,
+                    ..Requests::default()
                 },
                 labels: [("room".to_owned(), "lab".to_owned())].into(),
             },

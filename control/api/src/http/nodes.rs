@@ -40,6 +40,9 @@ pub struct Node {
     pub memory_bytes: u64,
     /// Allocatable GPUs.
     pub gpus: u32,
+    /// Allocatable ephemeral storage, bytes; 0 from an agent or worker of 0.5.0.
+    #[serde(default)]
+    pub ephemeral_storage_bytes: u64,
     /// Its tunnel's address for other nodes.
     #[schema(value_type = Option<String>)]
     pub tunnel: Option<SocketAddr>,

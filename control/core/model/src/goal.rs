@@ -109,8 +109,8 @@ pub struct Budget {
     pub carbon_g_h: Option<u32>,
 }
 
-fn is_zero(number: &i32) -> bool {
-    *number == 0
+pub(crate) fn is_zero<T: Default + PartialEq>(number: &T) -> bool {
+    *number == T::default()
 }
 
 impl Application {
@@ -369,7 +369,6 @@ impl Service {
             command: _,
             ports: _,
             replicas: _,
-            requests: _,
             env: _,
             writers: _,
             vips: _,
@@ -396,13 +395,16 @@ impl Service {
             keeps_layer: _,
             networks: _,
             fallback: _,
+            requests,
             policies,
             runtime,
         } = self;
         let used = runtime
             .features()
             .filter_map(|(is_used, feature)| is_used.then_some(feature));
-        used.chain(policies.iter().copied().filter_map(policy_feature))
+        let disk = (!is_zero(&requests.disk)).then_some(Feature::EphemeralStorage);
+        used.chain(disk)
+            .chain(policies.iter().copied().filter_map(policy_feature))
     }
 }
 
@@ -477,6 +479,9 @@ pub struct Requests {
     pub cpu: Cpu,
     pub memory: Bytes,
     pub gpus: u32,
+    /// `requests.ephemeralStorage`.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub disk: Bytes,
 }
 
 impl Requests {
@@ -486,6 +491,7 @@ impl Requests {
             cpu: Cpu::milli(self.cpu.as_milli().saturating_add(other.cpu.as_milli())),
             memory: Bytes::new(self.memory.get().saturating_add(other.memory.get())),
             gpus: self.gpus.saturating_add(other.gpus),
+            disk: Bytes::new(self.disk.get().saturating_add(other.disk.get())),
         }
     }
 }

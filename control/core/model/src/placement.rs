@@ -1,5 +1,6 @@
 //! The inputs and results of placement, as leads store them and users see them.
 
+pub(crate) use self::hosts::UNLIMITED;
 pub use self::{
     decision::{Decision, Footprint, Gain, Lost, Parts},
     explanation::{

@@ -15,7 +15,9 @@ pub use netmanager_table::{PathCause, PathFlaws, PathState, PeerPath};
 use serde::{Deserialize, Serialize};
 
 pub use self::changes::Changes;
-use crate::{host::HostFacts, image::ImageStatus, name::InstanceId, placement::Load};
+use crate::{
+    goal::is_zero, host::HostFacts, image::ImageStatus, name::InstanceId, placement::Load,
+};
 
 pub mod changes;
 
@@ -29,6 +31,9 @@ pub struct NodeReport {
     pub memory_bytes: u64,
     /// Allocatable GPUs.
     pub gpus: u32,
+    /// Allocatable ephemeral storage, bytes.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub disk_bytes: u64,
     /// The tunnel's WireGuard public key, base64; empty until it is known.
     pub public_key: String,
     /// The tunnel's address for other nodes.
@@ -99,10 +104,6 @@ impl NodeAddresses {
     }
 }
 
-fn is_zero(number: &u32) -> bool {
-    *number == 0
-}
-
 impl NodeReport {
     /// False for a lost node, which closes no connections.
     #[must_use]
@@ -125,6 +126,7 @@ impl NodeReport {
     pub fn capacity(&self) -> Load {
         Load {
             cpu_milli: self.cpu_milli,
+            disk: self.disk_bytes,
             gpus: self.gpus.into(),
             memory: self.memory_bytes,
         }

@@ -90,6 +90,7 @@ mod tests {
             cpu_milli,
             memory: gib << 30,
             gpus: 0,
+            disk: 0,
         };
         Site {
             has_scheduler: false,

@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 
 use control_model::goal::{
-    Cpu,
+    Bytes, Cpu,
     options::Hook,
     publish::Reach,
     runtime::{Probe, ProbeCheck},
@@ -89,6 +89,12 @@ pub(super) fn resources(service: &mut ServiceDraft<'_>, container: Field<'_>) {
     service.goal.runtime.limits.cpu = Cpu::milli(limit.unwrap_or(0));
     let (request, limit) = amounts("memory", 1.0);
     service.set_memory(request, limit);
+    let (request, limit) = amounts("ephemeral-storage", 1.0);
+    service.goal.requests.disk = Bytes::new(request.unwrap_or(0));
+    if limit.is_some() {
+        let field = container.at("resources.limits").get("ephemeral-storage");
+        field.dropped("scratch space is on the node's disk, without a limit: an emptyDir with medium: Memory has one");
+    }
     let gpus = GPUS.iter().filter_map(|it| amounts(it, 1.0).0).max();
     service.goal.requests.gpus = gpus.map_or(0, |it| it.try_into().unwrap_or(u32::MAX));
     for (key, field) in container.at("resources.limits").entries() {

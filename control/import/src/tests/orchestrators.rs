@@ -4,7 +4,7 @@ use super::*;
 fn oakestras_addresses_become_vips_wherever_they_stand() {
     let result = converted(
         r#"{ "sla_version": "v2.0", "applications": [{ "application_name": "Shop", "application_namespace": "eu", "microservices": [
-  { "microservice_name": "web", "code": "web", "memory": 100, "vcpus": 1, "storage": 0, "port": "80:8080;53/udp",
+  { "microservice_name": "web", "code": "web", "memory": 100, "vcpus": 1, "storage": 500, "port": "80:8080;53/udp",
     "cmd": ["get", "http://10.30.1.2:80/ 110.30.1.2"],
     "environment": ["BANK=10.30.1.20"],
     "constraints": [{ "type": "direct", "cluster": "Edge", "node": "pi" }, { "type": "latency", "area": "rome", "threshold": 20 }],
@@ -22,7 +22,7 @@ fn oakestras_addresses_become_vips_wherever_they_stand() {
       env: { BANK: 10.24.1.20 }
       anyPort: true
       ports: [{ name: tcp-8080, port: 8080, publish: 80, readiness: false }, { name: udp-53, port: 53, protocol: UDP, publish: 53 }]
-      requests: { memory: 100Mi }
+      requests: { memory: 100Mi, ephemeralStorage: 500Mi }
       limits: { memory: none }
       constraints: { cluster: edge }
       nodeSelector: { kubernetes.io/hostname: pi }

@@ -37,7 +37,7 @@ spec:
       egress: none
       env: { A: "1" }
       secrets: [{ name: s, env: S, path: /s, mode: '0440' }]
-      requests: { cpu: 1.5, memory: 1.2Gi, gpu: 1 }
+      requests: { cpu: 1.5, memory: 1.2Gi, ephemeralStorage: 2Gi, gpu: 1 }
       limits: { cpu: 2, memory: none, egressBandwidth: 1500kbps }
       constraints: { labels: { a: b }, matchExpressions: [{ key: a, operator: NotIn, values: ["no", "7", ""] }, { key: a, operator: Exists }], tier: [fog, edge, cloud], residency: ["NO"], cluster: edge, minUplink: 2Mbps, arch: [386], location: { latitude: -0.000001, longitude: 180, maxDistance: 1234m } }
       nodeSelector: { camera: "true" }

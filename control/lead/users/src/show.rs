@@ -633,6 +633,7 @@ pub(crate) fn node(
         cpu_milli: node.report.cpu_milli,
         memory_bytes: node.report.memory_bytes,
         gpus: node.report.gpus,
+        ephemeral_storage_bytes: node.report.disk_bytes,
         tunnel: node.report.tunnel,
         underlay: node.report.underlay.clone(),
         applied: [node.report.applied.0, node.report.applied.1],

@@ -129,7 +129,7 @@ pub(crate) fn capacity() -> Requests {
     Requests {
         cpu: Cpu::milli(4_000),
         memory: Bytes::new(8 << 30),
-        gpus: 0,
+        ..Requests::default()
     }
 }
 

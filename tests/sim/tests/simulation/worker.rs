@@ -70,7 +70,7 @@ impl WorkerHost {
             let capacity = Requests {
                 cpu: Cpu::milli(8_000),
                 memory: Bytes::new(8 << 30),
-                gpus: 0,
+                ..Requests::default()
             };
             serve(seat, machine.storage.clone(), capacity)
         });

@@ -249,7 +249,7 @@ fn shell(script: &str) -> Run {
         requests: Requests {
             cpu: "100m".parse().unwrap(),
             memory: "64Mi".parse().unwrap(),
-            gpus: 0,
+            ..Requests::default()
         },
         ports: vec![Port {
             name: "http".parse().unwrap(),

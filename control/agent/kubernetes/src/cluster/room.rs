@@ -112,6 +112,7 @@ pub(crate) fn capacity(nodes: &Mirror<CachedNode>, pods: &Mirror<CachedPod>) -> 
             cpu: Cpu::milli(load.cpu_milli),
             memory: Bytes::new(load.memory),
             gpus: load.gpus.try_into().unwrap_or(u32::MAX),
+            disk: Bytes::new(load.disk),
         };
         (name.clone(), requests)
     };
@@ -128,6 +129,7 @@ fn amounts(quantities: Option<&BTreeMap<String, Quantity>>) -> Load {
         cpu: text("cpu").parse().unwrap_or_default(),
         memory: bytes(text("memory")),
         gpus: text(GPU).parse().unwrap_or(0),
+        disk: bytes(text("ephemeral-storage")),
     })
 }
 

@@ -28,7 +28,7 @@ pub(crate) fn run() -> Run {
         requests: Requests {
             cpu: Cpu::milli(100),
             memory: Bytes::new(64 << 20),
-            gpus: 0,
+            ..Requests::default()
         },
         ports: vec![Port {
             name: "http".parse().unwrap(),
@@ -350,9 +350,11 @@ fn an_unprobed_port_gives_no_probe_and_uncapped_memory_no_limit() {
     let mut run = run();
     run.runtime.unprobed_ports = [8080].into();
     run.runtime.uncapped_memory = true;
+    run.requests.disk = Bytes::new(2 << 30);
     let container = &of(&run).unwrap().template["spec"]["containers"][0];
     assert_eq!(container.get("readinessProbe"), None);
-    let requests = json!({ "requests": { "cpu": "100m", "memory": "64Mi" } });
+    let requests =
+        json!({ "requests": { "cpu": "100m", "memory": "64Mi", "ephemeral-storage": "2Gi" } });
     assert_eq!(container["resources"], requests);
 }
 

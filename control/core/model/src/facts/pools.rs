@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     host::HostFacts,
-    placement::{GroupRoom, Load},
+    placement::{GroupRoom, Load, UNLIMITED},
 };
 
 const MAX_POOLS: usize = 64;
@@ -49,11 +49,16 @@ impl NodePool {
             knows_options: true,
             ..HostFacts::default()
         };
-        let capacity = self.allocatable.times(nodes as u64);
+        // A pool states no disk, so the scheduler judges that.
+        let freest = Load {
+            disk: UNLIMITED.disk,
+            ..self.allocatable
+        };
+        let capacity = freest.times(nodes as u64);
         let room = GroupRoom {
             capacity,
             free: capacity,
-            freest: self.allocatable,
+            freest,
             nodes,
         };
         (nodes > 0).then_some((host, room))

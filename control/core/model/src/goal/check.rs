@@ -378,14 +378,17 @@ impl Check {
             Some(text) => self.parse(&format!("{path}.requests.cpu"), text),
             None => Some(super::Cpu::default()),
         };
-        let memory = match &document.requests.memory {
-            Some(text) => self.parse(&format!("{path}.requests.memory"), text),
+        let mut bytes = |field: &str, text: &Option<Text>| match text {
+            Some(text) => self.parse(&format!("{path}.requests.{field}"), text),
             None => Some(super::Bytes::default()),
         };
+        let memory = bytes("memory", &document.requests.memory);
+        let disk = bytes("ephemeralStorage", &document.requests.ephemeral_storage);
         Some(Requests {
             cpu: cpu?,
             memory: memory?,
             gpus: requested?.max(constrained?),
+            disk: disk?,
         })
     }
 

@@ -462,6 +462,10 @@ pub(super) struct RequestsDoc {
     #[serde(default)]
     #[schemars(with = "Option<String>")]
     pub(super) memory: Option<Text>,
+    /// Disk for the writable layer, temporary files and logs: `2Gi`. It is reserved, and no limit.
+    #[serde(default, rename = "ephemeralStorage")]
+    #[schemars(with = "Option<String>")]
+    pub(super) ephemeral_storage: Option<Text>,
     /// GPUs.
     #[serde(default)]
     #[schemars(with = "Option<u32>")]

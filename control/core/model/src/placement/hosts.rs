@@ -141,8 +141,9 @@ impl HostGroup {
 }
 
 /// More than any cluster gets: a million vCPUs and GPUs, and four pebibytes.
-const UNLIMITED: Load = Load {
+pub(crate) const UNLIMITED: Load = Load {
     cpu_milli: 1 << 30,
+    disk: 1 << 52,
     gpus: 1 << 20,
     memory: 1 << 52,
 };

@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{hosts::HostGroup, total::Total};
 use crate::{
-    goal::{Requests, Tier, location::Location},
+    goal::{Requests, Tier, is_zero, location::Location},
     name::{AppName, Name, Slot},
     paths::{ClusterPairs, ClusterPaths},
     placement::measurements::{AppMeasurements, MeasuredLoss},
@@ -147,10 +147,6 @@ pub struct NodeCount {
     pub ready: usize,
 }
 
-fn is_zero<T: Default + PartialEq>(number: &T) -> bool {
-    *number == T::default()
-}
-
 /// The age of a cluster's last report.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -168,6 +164,9 @@ pub enum ReportAge {
 pub struct Load {
     /// Thousandths of a vCPU.
     pub cpu_milli: u64,
+    /// Ephemeral storage, bytes.
+    #[serde(rename = "disk_bytes", default, skip_serializing_if = "is_zero")]
+    pub disk: u64,
     pub gpus: u64,
     /// Memory, bytes.
     #[serde(rename = "memory_bytes")]
@@ -180,6 +179,7 @@ impl Load {
             cpu_milli: requests.cpu.as_milli(),
             memory: requests.memory.get(),
             gpus: u64::from(requests.gpus),
+            disk: requests.disk.get(),
         }
     }
 
@@ -188,6 +188,7 @@ impl Load {
             cpu_milli: self.cpu_milli.saturating_add(other.cpu_milli),
             memory: self.memory.saturating_add(other.memory),
             gpus: self.gpus.saturating_add(other.gpus),
+            disk: self.disk.saturating_add(other.disk),
         }
     }
 
@@ -197,6 +198,7 @@ impl Load {
             cpu_milli: self.cpu_milli.saturating_sub(other.cpu_milli),
             memory: self.memory.saturating_sub(other.memory),
             gpus: self.gpus.saturating_sub(other.gpus),
+            disk: self.disk.saturating_sub(other.disk),
         }
     }
 
@@ -206,11 +208,15 @@ impl Load {
             cpu_milli: self.cpu_milli.saturating_mul(count),
             memory: self.memory.saturating_mul(count),
             gpus: self.gpus.saturating_mul(count),
+            disk: self.disk.saturating_mul(count),
         }
     }
 
     pub fn covers(self, needs: Self) -> bool {
-        needs.cpu_milli <= self.cpu_milli && needs.memory <= self.memory && needs.gpus <= self.gpus
+        needs.cpu_milli <= self.cpu_milli
+            && needs.memory <= self.memory
+            && needs.gpus <= self.gpus
+            && needs.disk <= self.disk
     }
 
     /// The smaller of both in each dimension.
@@ -225,6 +231,7 @@ impl Load {
             cpu_milli: self.cpu_milli.max(other.cpu_milli),
             memory: self.memory.max(other.memory),
             gpus: self.gpus.max(other.gpus),
+            disk: self.disk.max(other.disk),
         }
     }
 }

@@ -30,6 +30,7 @@ impl Total {
     pub fn free(&self, taken: Load) -> Load {
         let all = Load {
             cpu_milli: self.cpu.map_or(u64::MAX, Cpu::as_milli),
+            disk: u64::MAX,
             gpus: self.gpus.map_or(u64::MAX, u64::from),
             memory: self.memory.map_or(u64::MAX, Bytes::get),
         };
@@ -91,6 +92,7 @@ mod tests {
             cpu_milli: 9_000,
             memory: gib << 30,
             gpus,
+            disk: 0,
         };
         for (taken, needs, want) in [
             (load(1, 0), load(1, 1), None),

@@ -251,6 +251,9 @@ impl Clusters {
         if !meta.supports(Feature::HostSettings) {
             (facts.host.runtime_failure, facts.host.agent_settings) = Default::default();
         }
+        if !meta.supports(Feature::EphemeralStorage) {
+            facts.disk_bytes = 0;
+        }
         facts.host.checks_callers &= meta.supports(Feature::Admission);
         facts.host.limits_egress &= meta.supports(Feature::ThinLines);
         facts.host.knows_options &= meta.supports(Feature::ContainerOptions);

@@ -574,7 +574,7 @@ impl View<'_> {
         let memory = |bytes: u64| Bytes::new(bytes).to_string();
         let gpu = |gpus: u64| gpus.to_string();
         type Show<'a> = &'a dyn Fn(u64) -> String;
-        let dimensions: [(&'static str, u64, [u64; 3], Show<'_>); 3] = [
+        let dimensions: [(&'static str, u64, [u64; 3], Show<'_>); 4] = [
             (
                 "cpu",
                 needs.cpu.as_milli(),
@@ -592,6 +592,12 @@ impl View<'_> {
                 u64::from(needs.gpus),
                 [room.free, room.capacity, room.freest].map(|load| load.gpus),
                 &gpu,
+            ),
+            (
+                "ephemeralStorage",
+                needs.disk.get(),
+                [room.free, room.capacity, room.freest].map(|load| load.disk),
+                &memory,
             ),
         ];
         for (what, needs, [free, of, freest], show) in dimensions {

@@ -13,7 +13,7 @@ const SCHEMA: &str = include_str!("../../../../../docs/goal-file.schema.json");
 const EXCUSED_FIELDS: &[(&[&str], &str)] = &[
     (&["autoscale.cpu", "autoscale.responseTime", "ports.follow", "closeConnectionsOnUnready"], "no node measures load or carries packets here"),
     (&["ports.publish.hostIP", "ports.publish.local", "ports.publish.sourceRanges"], "they only change a node's firewall rules"),
-    (&["constraints.gpu", "constraints.location", "requests.gpu", "devices"], "no host has devices or coordinates"),
+    (&["constraints.gpu", "constraints.location", "requests.gpu", "requests.ephemeralStorage", "devices"], "no host has devices, a disk's size or coordinates"),
     (&["env.name", "env.value", "imagePullSecrets.name"], "they are other spellings of drawn fields"),
     (&["liveness.exec", "liveness.grpc", "liveness.httpGet", "readiness.exec", "readiness.grpc", "readiness.httpGet", "imageHealthcheck"], "the modelled processes answer every kind of probe alike"),
     (&["securityContext.allowPrivilegeEscalation", "securityContext.capabilities", "securityContext.supplementalGroups", "securityContext.sysctls", "hostNetwork"], "they need a container runtime"),

@@ -12,7 +12,7 @@ fn requests(cpu: &str, memory: &str) -> Requests {
     Requests {
         cpu: cpu.parse().unwrap(),
         memory: memory.parse().unwrap(),
-        gpus: 0,
+        ..Requests::default()
     }
 }
 

@@ -29,7 +29,13 @@ impl View {
             command,
             ports,
             replicas,
-            requests: Requests { cpu, memory, gpus },
+            requests:
+                Requests {
+                    cpu,
+                    memory,
+                    gpus,
+                    disk,
+                },
             env,
             writers,
             constraints,
@@ -123,6 +129,7 @@ impl View {
         let requests = [
             ("cpu", unless(*cpu, Cpu::default())),
             ("memory", unless(*memory, Bytes::default())),
+            ("ephemeralStorage", unless(*disk, Bytes::default())),
             ("gpu", unless(*gpus, 0)),
         ];
         let uncapped = bare("none").when(*uncapped_memory);

@@ -75,8 +75,8 @@ impl Shortage {
 }
 
 /// A key that orders loads by their scarcest resource first.
-pub(super) fn size(load: Load) -> (u64, u64, u64) {
-    (load.gpus, load.cpu_milli, load.memory)
+pub(super) fn size(load: Load) -> [u64; 4] {
+    [load.gpus, load.cpu_milli, load.memory, load.disk]
 }
 
 fn needs(kb: &KnowledgeBase, service: &ServiceName) -> Load {
@@ -104,11 +104,7 @@ impl Room {
         let nodes = nodes.map(|(node, it)| {
             let room = NodeRoom {
                 host: it.report.host.clone(),
-                capacity: Load {
-                    cpu_milli: it.report.cpu_milli,
-                    gpus: it.report.gpus.into(),
-                    memory: it.report.memory_bytes,
-                },
+                capacity: it.report.capacity(),
                 taken: Load::default(),
             };
             (node.clone(), room)

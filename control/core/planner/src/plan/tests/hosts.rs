@@ -152,3 +152,17 @@ fn the_grounds_hold_only_the_labels_that_a_goal_selects() {
     sorted.sort_all_objects();
     assert_eq!(sorted.to_string(), text(&world));
 }
+
+#[test]
+fn requests_for_ephemeral_storage_add_up_to_a_nodes_disk() {
+    let mut world = on_workers();
+    world.machine("fog/n2").report.disk_bytes = 10 << 30;
+    world.step();
+    deploy(
+        &mut world,
+        "command: [a], replicas: 3, requests: { ephemeralStorage: 4Gi }",
+    );
+    assert_eq!(world.backends(A), ["fog", "fog"]);
+    let verdict = refused(&outlook(&world, A, world.now_ms).now[&name("cloud")]);
+    assert!(verdict.contains("ephemeralStorage: needs 4Gi"), "{verdict}");
+}

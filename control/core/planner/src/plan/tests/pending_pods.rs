@@ -51,6 +51,7 @@ pub(super) fn add_pool(world: &mut World, cluster: &str) {
             cpu_milli: 4_000,
             memory: 8 << 30,
             gpus: 0,
+            disk: 0,
         },
         max_nodes: 1,
     }];

@@ -28,6 +28,7 @@ const NODE: Load = Load {
     cpu_milli: 8_000,
     memory: 32 << 30,
     gpus: 0,
+    disk: 0,
 };
 
 #[derive(Clone)]

@@ -17,6 +17,7 @@ pub(super) struct ReservedCapacity(BTreeMap<Name, BTreeMap<Atom, Sum>>);
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Sum {
     cpu_milli: u128,
+    disk: u128,
     gpus: u128,
     memory: u128,
 }
@@ -25,6 +26,7 @@ impl From<Load> for Sum {
     fn from(load: Load) -> Self {
         Self {
             cpu_milli: load.cpu_milli.into(),
+            disk: load.disk.into(),
             gpus: load.gpus.into(),
             memory: load.memory.into(),
         }
@@ -36,6 +38,7 @@ impl From<Sum> for Load {
         let fitting = |value: u128| u64::try_from(value).unwrap_or(u64::MAX);
         Self {
             cpu_milli: fitting(sum.cpu_milli),
+            disk: fitting(sum.disk),
             gpus: fitting(sum.gpus),
             memory: fitting(sum.memory),
         }
@@ -51,6 +54,7 @@ impl ReservedCapacity {
         let sum = nodes.entry(node.clone()).or_default();
         let more = Sum::from(load);
         sum.cpu_milli += more.cpu_milli;
+        sum.disk += more.disk;
         sum.gpus += more.gpus;
         sum.memory += more.memory;
     }
@@ -62,6 +66,7 @@ impl ReservedCapacity {
         if let Some(sum) = nodes.get_mut(node) {
             let less = Sum::from(load);
             sum.cpu_milli -= less.cpu_milli;
+            sum.disk -= less.disk;
             sum.gpus -= less.gpus;
             sum.memory -= less.memory;
             if *sum == Sum::default() {
