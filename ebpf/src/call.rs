@@ -42,6 +42,13 @@ pub(crate) fn queue(backend: u32) -> Option<&'static Queue> {
     QUEUES.get(backend % QUEUE_CELLS)
 }
 
+#[cfg(feature = "portable")]
+#[inline(always)]
+pub(crate) fn state_word(index: u32) -> Option<*mut u64> {
+    // SAFETY: the lookup returned it.
+    Some(unsafe { &raw mut (*CALLS.get_ptr_mut(index)?).state.0 })
+}
+
 /// True if the flow of a caller's packet has its cell, so that [`note`] will decide whether the packet begins a call.
 #[inline(never)]
 pub(crate) fn is_timed(packet: &Packet) -> bool {

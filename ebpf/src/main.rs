@@ -63,8 +63,8 @@ pub(crate) fn weft_dispatch_tunnel(context: TcContext) -> i32 {
     maps::call(&context, PROGRAM_TUNNEL).unwrap_or(TC_ACT_SHOT)
 }
 
-/// Handles packets from an endpoint. If the flow table is full, it evicts a connection and starts over, within the
-/// kernel's limit of 33 tail calls.
+/// Handles packets from an endpoint. If the flow table is full, it evicts a connection and starts over. Each round takes
+/// a key from `AGEING`, and the kernel allows 33 tail calls.
 #[classifier]
 #[inline(always)]
 pub(crate) fn weft_pod(context: TcContext) -> i32 {
@@ -73,8 +73,11 @@ pub(crate) fn weft_pod(context: TcContext) -> i32 {
     match pod::from_endpoint(&mut skb) {
         Ok(action) => action,
         Err(reason) => {
-            if reason == Reason::FlowTableFull && flow::make_room() {
-                skb.start_over(PROGRAM_POD);
+            if reason == Reason::FlowTableFull
+                && flow::make_room()
+                && let Some(action) = skb.start_over(PROGRAM_POD)
+            {
+                return action;
             }
             refused(&mut skb, reason)
         }
@@ -86,6 +89,23 @@ pub(crate) fn weft_pod(context: TcContext) -> i32 {
 pub(crate) fn weft_tunnel(context: TcContext) -> i32 {
     let mut skb = Skb::new(context);
     tunnel::from_tunnel(&mut skb).unwrap_or_else(|reason| refused_peer(&mut skb, reason))
+}
+
+/// Does user space's compare-and-swap, which must take the same lock as the programs'. Its packet is an `Exchange`, and
+/// it returns 1 on success.
+#[cfg(feature = "portable")]
+#[classifier]
+pub(crate) fn weft_exchange(context: TcContext) -> i32 {
+    use ebpf_common::layout::{EXCHANGE_CALLS, Exchange};
+    let swap = |it: Exchange| {
+        let word = match it.map {
+            EXCHANGE_CALLS => call::state_word(it.index),
+            _ => maps::DirectCell::state_word(it.index),
+        };
+        // SAFETY: an aligned word of map memory.
+        Some(unsafe { atomic::exchange(word?, it.old, it.new) })
+    };
+    i32::from(context.load(0).ok().and_then(swap) == Some(true))
 }
 
 /// Counts a packet of an endpoint, and answers it where its sender is owed an answer.

@@ -5,11 +5,14 @@
 //! with that: what is read is checked again where it is used as an index, and the worst case is one packet to
 //! a place that was right a moment ago.
 
-use core::{mem::offset_of, ptr::NonNull};
+use core::{
+    mem::{MaybeUninit, offset_of},
+    ptr::NonNull,
+};
 
 use aya_ebpf::{
     bindings::{BPF_ANY, BPF_F_NO_PREALLOC, BPF_NOEXIST},
-    helpers::generated::bpf_ktime_get_coarse_ns,
+    helpers::generated::{bpf_ktime_get_coarse_ns, bpf_ktime_get_ns, bpf_map_pop_elem},
     macros::map,
     maps::{Array, HashMap, LruHashMap, PerCpuArray, ProgramArray, Queue},
     programs::TcContext,
@@ -155,11 +158,17 @@ pub(crate) fn count(reason: Reason) {
     }
 }
 
-/// Kernel monotonic time at the resolution of the timer tick, ns; a tenth of the cost of the exact one.
+/// Kernel monotonic time at the resolution of the timer tick, ns; a tenth of the cost of the exact one, which
+/// is all that Linux 5.10 has.
 #[inline(always)]
 pub(crate) fn now_ns() -> u64 {
-    // SAFETY: the helper takes nothing and reads the kernel's clock.
-    unsafe { bpf_ktime_get_coarse_ns() }
+    // SAFETY: the helpers take nothing and read the kernel's clock.
+    unsafe {
+        match cfg!(feature = "portable") {
+            true => bpf_ktime_get_ns(),
+            false => bpf_ktime_get_coarse_ns(),
+        }
+    }
 }
 
 /// Whole seconds of a time of [`now_ns`].
@@ -462,10 +471,14 @@ pub(crate) fn age(key: &FlowKey) -> bool {
     AGEING.push(key, 0).is_ok()
 }
 
-/// Takes the oldest connection out of `AGEING`.
+/// Takes the oldest connection out of `AGEING`. aya's `pop` needs a second key on the stack.
 #[inline(always)]
-pub(crate) fn oldest() -> Option<FlowKey> {
-    AGEING.pop().ok().flatten()
+pub(crate) fn oldest(key: &mut MaybeUninit<FlowKey>) -> Option<&mut FlowKey> {
+    let queue = (&raw const AGEING).cast_mut().cast();
+    // SAFETY: a `Queue` is its map's definition, and on success the kernel has written a whole key.
+    unsafe {
+        (bpf_map_pop_elem(queue, key.as_mut_ptr().cast()) == 0).then(|| key.assume_init_mut())
+    }
 }
 
 /// The count of an endpoint's flows.

@@ -246,10 +246,14 @@ impl Skb {
         }
     }
 
-    /// Runs the program in a slot of `PROGRAMS` instead; comes back only where that is not possible.
+    /// Hands the packet to the program in a slot of `PROGRAMS` again; `None` if that is not possible. The portable object
+    /// requeues it, because arm64 before Linux 6.0 allows no tail call in a program with functions.
     #[inline(always)]
-    pub(crate) fn start_over(&self, slot: u32) {
-        maps::call(&self.0, slot);
+    pub(crate) fn start_over(&self, slot: u32) -> Option<i32> {
+        match cfg!(feature = "portable") {
+            true => Some(self.requeue()),
+            false => maps::call(&self.0, slot),
+        }
     }
 
     /// Sends the packet out of a device.

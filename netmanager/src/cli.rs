@@ -316,7 +316,7 @@ impl Cli {
             Command::Paths(options) => Ok(paths::run(&options)?),
             Command::Tunnels(options) => Ok(tunnel::keep(&options)?),
             Command::Check => {
-                if let Some(warning) = crate::datapath::preflight()?.warning {
+                for warning in crate::datapath::check_machine()? {
                     println!("warning: {warning}");
                 }
                 Ok(())

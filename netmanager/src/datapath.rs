@@ -27,6 +27,7 @@ mod carry;
 mod counts;
 mod direct;
 mod flow_table;
+mod kernel;
 mod live;
 mod log;
 mod mapped;
@@ -34,6 +35,7 @@ mod object;
 mod peers;
 mod places;
 mod preflight;
+mod primitives;
 mod raw;
 mod reasons;
 mod retired;
@@ -50,11 +52,13 @@ pub use bpffs::remove_pins;
 pub use calls::Calls;
 pub use counts::Counts;
 pub use flow_table::{FlowSource, FlowTable, Page};
+pub use kernel::lift_memlock;
 pub use live::{AddressInfo, Maps, Word};
 pub use log::{FlowLog, LogCounters, LogCounts};
 pub use peers::Peers;
 pub use places::DirectFlows;
-pub use preflight::{Preflight, preflight};
+pub use preflight::{Preflight, check_machine, preflight};
+pub use primitives::Primitives;
 pub use reasons::Reasons;
 pub use takeover::hand_back;
 pub use traffic::TrafficCounts;
@@ -104,7 +108,7 @@ pub trait Datapath {
 #[derive(Debug, thiserror::Error)]
 pub enum DatapathError {
     #[error(
-        "failed to load Weft's eBPF programs on Linux {release}: {reason}; Weft is tested on 6.1 and later; see platforms.md"
+        "failed to load Weft's eBPF programs on Linux {release}: {reason}; Weft needs 5.10 or later; see platforms.md"
     )]
     TrialLoad { release: String, reason: String },
     /// A required capability is missing.

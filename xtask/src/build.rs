@@ -181,6 +181,26 @@ pub(crate) fn test_programs() -> Result<Vec<TestProgram>> {
     Ok(messages.lines().filter_map(test_program).collect())
 }
 
+/// Builds one test program of `tests/integration` for a foreign `arch`.
+pub(crate) fn foreign_test(arch: Arch, name: &str) -> Result<Vec<TestProgram>> {
+    let target = arch.rust_target();
+    let args = [
+        "build",
+        "--package=weft-tests",
+        "--test",
+        name,
+        "--target",
+        &target,
+        JSON,
+    ];
+    let mut command = cargo(&args);
+    command.envs(cross::environment(arch)?);
+    Ok(messages(command, &args)?
+        .lines()
+        .filter_map(test_program)
+        .collect())
+}
+
 fn test_program(line: &str) -> Option<TestProgram> {
     let (name, path) = executable(line)?;
     let message: Value = serde_json::from_str(line).ok()?;

@@ -155,16 +155,20 @@ pub(crate) fn netns(args: &NetnsArgs) -> Result<Tally> {
 }
 
 /// The test program of the eBPF programs.
-const EBPF_TESTS: &str = "programs";
+pub(crate) const EBPF_TESTS: &str = "programs";
 
 /// Tests another eBPF object than the committed one.
-pub(crate) fn ebpf_object(object: &str) -> Result<Tally> {
+pub(crate) fn ebpf_object(object: &str, primitives: &str) -> Result<Tally> {
     host::check_privileges()?;
     let args = NetnsArgs {
         filters: Vec::new(),
         program: vec![EBPF_TESTS.to_owned()],
     };
-    with_root(&args, &[("WEFT_BPF_OBJECT", object)])
+    let variables = [
+        ("WEFT_BPF_OBJECT", object),
+        ("WEFT_TEST_PRIMITIVES", primitives),
+    ];
+    with_root(&args, &variables)
 }
 
 /// Runs the tests that need root in a private mount namespace, which cleans up leaked mounts.

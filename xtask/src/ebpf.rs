@@ -1,4 +1,4 @@
-//! Builds the eBPF object.
+//! Builds the eBPF objects.
 //!
 //! Besides cargo, the build needs a `core` library for the BPF target and an LLVM-based linker. The first available of
 //! two sources is used, and cached in `$XDG_CACHE_HOME/weft/ebpf` (`~/.cache/weft/ebpf`):
@@ -6,8 +6,8 @@
 //! 1. Debian's `rustc-web`, whose BPF `core` comes built. Its packages are unpacked, not installed.
 //! 2. rustup's nightly with `rust-src`, of which cargo builds `core` (`-Z build-std`).
 //!
-//! `bpf-linker` is built against the LLVM of that same compiler. Paths are remapped and no debug information is
-//! made, so the bytes depend on the source and the toolchain alone, and `toolchain.json` says which one it was.
+//! `bpf-linker` is built against the LLVM of that same compiler. Paths are remapped, so the
+//! bytes depend on the source and the toolchain alone, and `toolchain.json` says which one it was.
 
 mod toolchain;
 
@@ -24,7 +24,30 @@ use crate::{
     check,
 };
 
-const OBJECT: &str = "weft.bpf.o";
+/// A build of the programs.
+struct Object {
+    file: &'static str,
+    /// Its name in `WEFT_TEST_PRIMITIVES`.
+    primitives: &'static str,
+    features: &'static str,
+    flags: &'static [&'static str],
+}
+
+const OBJECTS: [Object; 2] = [
+    Object {
+        file: "weft.bpf.o",
+        primitives: "native",
+        features: "",
+        flags: &[],
+    },
+    Object {
+        file: "weft-portable.bpf.o",
+        primitives: "portable",
+        features: "portable",
+        // The kernel finds a map's spin lock by BTF.
+        flags: &["-Clink-arg=--btf"],
+    },
+];
 /// The file that records the object's toolchain.
 const RECORD: &str = "toolchain.json";
 /// The target: little-endian BPF, which all our machines are.
@@ -37,9 +60,9 @@ pub(crate) struct Record {
     pub(crate) rustc: String,
     /// The linker's version line.
     pub(crate) bpf_linker: String,
-    /// SHA-256 of the object, in hexadecimal.
-    pub(crate) sha256: String,
-    /// SHA-256 of its sources, which shows an outdated object without the toolchain.
+    /// SHA-256 of each object, in hexadecimal.
+    pub(crate) sha256: Vec<String>,
+    /// SHA-256 of their sources, which shows an outdated object without the toolchain.
     pub(crate) sources: String,
 }
 
@@ -72,7 +95,10 @@ pub(crate) fn rebuild() -> Result<()> {
         Some(_) => "changed, also its toolchain",
         None => "new",
     };
-    println!("ebpf/prebuilt/{OBJECT}: {change}, sha256 {}", after.sha256);
+    println!(
+        "ebpf/prebuilt: {change}, sha256 {}",
+        after.sha256.join(", ")
+    );
     Ok(())
 }
 
@@ -89,12 +115,15 @@ pub(crate) fn verify() -> Result<()> {
             "the committed object is old: cargo xtask ebpf"
         );
     } else {
-        let tally = check::ebpf_object(&folder.join(OBJECT).to_string_lossy())?;
-        ensure!(
-            tally.is_green(),
-            "{} builds programs that fail",
-            built.rustc
-        );
+        for object in OBJECTS {
+            let path = folder.join(object.file);
+            let tally = check::ebpf_object(&path.to_string_lossy(), object.primitives)?;
+            ensure!(
+                tally.is_green(),
+                "{} builds programs that fail",
+                built.rustc
+            );
+        }
     }
     Ok(())
 }
@@ -106,15 +135,16 @@ pub(crate) fn verify() -> Result<()> {
 /// As [`rebuild`].
 pub(crate) fn build(folder: &Path) -> Result<Record> {
     let toolchain = toolchain::provide()?;
-    let object = compile(&toolchain)?;
     fs::create_dir_all(folder).with_context(|| format!("failed to make {}", folder.display()))?;
-    let target = folder.join(OBJECT);
-    fs::copy(&object, &target)
-        .with_context(|| format!("failed to copy the object to {}", target.display()))?;
+    for object in &OBJECTS {
+        let target = folder.join(object.file);
+        fs::copy(compile(&toolchain, object)?, &target)
+            .with_context(|| format!("failed to copy the object to {}", target.display()))?;
+    }
     let record = Record {
         rustc: toolchain.rustc_version()?,
         bpf_linker: toolchain.linker_version()?,
-        sha256: sha256(&target)?,
+        sha256: hashes(folder)?,
         sources: sources_sha256()?,
     };
     let text = serde_json::to_string_pretty(&record).context("failed to write the record")? + "\n";
@@ -124,15 +154,15 @@ pub(crate) fn build(folder: &Path) -> Result<Record> {
 }
 
 /// Runs cargo for the programs' own workspace; the path of what it made.
-fn compile(toolchain: &Toolchain) -> Result<std::path::PathBuf> {
-    let target_dir = toolchain.folder().join("target");
+fn compile(toolchain: &Toolchain, object: &Object) -> Result<std::path::PathBuf> {
+    let target_dir = toolchain.folder().join("target").join(object.primitives);
     let mut cargo = toolchain.cargo();
     cargo
         .args(["build", "--quiet", "--locked", "--release"])
-        .args(["--target", TARGET])
+        .args(["--target", TARGET, "--features", object.features])
         .args(toolchain.cargo_args())
         .current_dir(root().join("ebpf"))
-        .env("CARGO_ENCODED_RUSTFLAGS", rustflags(toolchain)?)
+        .env("CARGO_ENCODED_RUSTFLAGS", rustflags(toolchain, object)?)
         // An incremental build gives another object.
         .env("CARGO_INCREMENTAL", "0")
         .env("CARGO_TARGET_DIR", &target_dir);
@@ -150,7 +180,7 @@ fn compile(toolchain: &Toolchain) -> Result<std::path::PathBuf> {
 }
 
 /// The compiler's flags, separated as `CARGO_ENCODED_RUSTFLAGS` wants them.
-fn rustflags(toolchain: &Toolchain) -> Result<String> {
+fn rustflags(toolchain: &Toolchain, object: &Object) -> Result<String> {
     let root = root().canonicalize().context("the workspace has no root")?;
     let linker = toolchain.linker();
     let mut flags = vec![
@@ -159,6 +189,7 @@ fn rustflags(toolchain: &Toolchain) -> Result<String> {
         format!("-Clinker={}", linker.display()),
         format!("--remap-path-prefix={}=/weft", root.display()),
     ];
+    flags.extend(object.flags.iter().map(|it| (*it).to_owned()));
     for (path, name) in toolchain.foreign_paths()? {
         flags.push(format!("--remap-path-prefix={}={name}", path.display()));
     }
@@ -166,13 +197,18 @@ fn rustflags(toolchain: &Toolchain) -> Result<String> {
 }
 
 fn sources_sha256() -> Result<String> {
-    let script = "find Cargo.toml Cargo.lock src common/src -name '*.rs' -o -name 'Cargo.*' \
+    let script = "find Cargo.toml Cargo.lock src common/src locks -name '*.rs' -o -name 'Cargo.*' \
         | LC_ALL=C sort | xargs sha256sum | sha256sum | cut -c-64";
     output(
         Command::new("sh")
             .args(["-c", script])
             .current_dir(root().join("ebpf")),
     )
+}
+
+fn hashes(folder: &Path) -> Result<Vec<String>> {
+    let paths = OBJECTS.iter().map(|it| folder.join(it.file));
+    paths.map(|it| sha256(&it)).collect()
 }
 
 /// SHA-256 of a file, by coreutils.
@@ -193,10 +229,7 @@ mod tests {
         let committed = root().join("ebpf/prebuilt");
         let recorded = Record::read(&committed).unwrap();
         assert_eq!(
-            (
-                sha256(&committed.join(OBJECT)).unwrap(),
-                sources_sha256().unwrap()
-            ),
+            (hashes(&committed).unwrap(), sources_sha256().unwrap()),
             (recorded.sha256, recorded.sources),
             "run cargo xtask ebpf"
         );
@@ -207,7 +240,7 @@ mod tests {
         let record = |rustc: &str, sha256: &str| Record {
             rustc: rustc.into(),
             bpf_linker: "bpf-linker 0.13.0".into(),
-            sha256: sha256.into(),
+            sha256: vec![sha256.into()],
             sources: String::new(),
         };
         assert!(record("rustc 1.96.0", "a").same_toolchain(&record("rustc 1.96.0", "b")));

@@ -46,7 +46,15 @@ fn workflows() -> Result<()> {
 /// Lints the code with this target directory.
 pub(crate) fn run(target: &Path) -> Result<()> {
     build::run(&["fmt", "--all", "--check"])?;
-    build::run(&["fmt", EBPF, "--check"])?;
+    build::run(&[
+        "fmt",
+        EBPF,
+        "--check",
+        "-p",
+        "weft-ebpf",
+        "-p",
+        "weft-ebpf-locks",
+    ])?;
     let version = output(&mut build::cargo(&["--version"]))?;
     let level = if version.starts_with(&format!("cargo {RUST}.")) {
         "-Dwarnings"
@@ -58,7 +66,10 @@ pub(crate) fn run(target: &Path) -> Result<()> {
         |command: &mut Command| output(command.args(["--", level]).env("CARGO_TARGET_DIR", target));
     eprintln!("$ cargo clippy");
     // The programs are checked for this machine's target, which needs no second compiler. They use an unstable feature.
-    clippy(build::cargo(&["clippy", EBPF, "--quiet", "--locked"]).env("RUSTC_BOOTSTRAP", "weft"))?;
+    for features in ["--features=", "--features=portable"] {
+        let args = ["clippy", EBPF, "--quiet", "--locked", features];
+        clippy(build::cargo(&args).env("RUSTC_BOOTSTRAP", "weft"))?;
+    }
     clippy(build::cargo(&["clippy", "--all-targets", "--keep-going"]).args(CHECKED))?;
     // The demo builds without Kubernetes, which no test does.
     eprintln!("$ cargo check --no-default-features");

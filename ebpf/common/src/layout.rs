@@ -38,6 +38,7 @@
 //!  ANSWERS    LRU hash     u32      -> u64        when an endpoint has earned its next answer (`bpf_ktime_get_ns`)
 //!  REASONS    per-CPU arr  u64                    packets by Reason
 //!  PROGRAMS   prog array   one tail-call slot per PROGRAM_... constant, the same for every link of the node
+//!  LOCKS      array        spin locks of the portable object
 //!  SCRATCH    per-CPU arr  a program's working memory: no state, private to one load, not to be pinned
 //! ```
 //!
@@ -48,12 +49,14 @@
 pub use self::{
     admission::Arrival,
     callers::CallerKey,
+    exchange::{EXCHANGE_CALLS, EXCHANGE_FLOWS, Exchange},
     log::{Event, LOG_MARK, LOG_MARKED_PER_SECOND, LogConfig, LogState},
 };
 use crate::addr::BLOCK4_SIZE;
 
 mod admission;
 mod callers;
+mod exchange;
 mod log;
 
 /// The version of everything in this module; programs and maps are pinned under it.

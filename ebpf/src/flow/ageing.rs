@@ -1,5 +1,7 @@
 //! Evicts half-open and closed connections, oldest first, through `AGEING`.
 
+use core::mem::MaybeUninit;
+
 use ebpf_common::layout::{Config, FLOW_QUEUED, FlowKey, age_tag};
 
 use super::{find, forget_connection, gives_way};
@@ -56,12 +58,13 @@ enum Eviction {
 /// Pops the oldest key of `AGEING` and evicts its connection unless that is established.
 #[inline(never)]
 fn give_way(config: &Config) -> Eviction {
-    let Some(mut key) = maps::oldest() else {
+    let mut key = MaybeUninit::uninit();
+    let Some(key) = maps::oldest(&mut key) else {
         return Eviction::Nobody;
     };
     let tag = key.pad;
     key.pad = 0;
-    let Some(entry) = find(&key) else {
+    let Some(entry) = find(key) else {
         return Eviction::Stayed;
     };
     // A newer connection reuses the tuple, and is queued separately.
@@ -76,6 +79,6 @@ fn give_way(config: &Config) -> Eviction {
     if !gives_way(flags) {
         return Eviction::Stayed;
     }
-    forget_connection(config, &key, entry);
+    forget_connection(config, key, entry);
     Eviction::Gave
 }

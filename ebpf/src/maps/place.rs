@@ -77,6 +77,13 @@ impl DirectCell {
             .map(Self)
     }
 
+    #[cfg(feature = "portable")]
+    #[inline(always)]
+    pub(crate) fn state_word(index: u32) -> Option<*mut u64> {
+        // SAFETY: the lookup returned it.
+        Some(unsafe { &raw mut (*FLOWS_DIRECT.get_ptr_mut(index)?).state })
+    }
+
     #[inline(always)]
     fn state(self) -> u64 {
         // SAFETY: the lookup returned it, so it is map memory, and an aligned word.

@@ -124,7 +124,8 @@ fn consider(packet: &mut Packet, vip: &Vip, offset: u32, silent_node: u32) -> bo
     backend.node != silent_node
 }
 
-#[inline(never)]
+// A frame of its own takes the portable object past the stack.
+#[inline(always)]
 fn enter(config: &Config, packet: &mut Packet, vip: &Vip, first: &Flow) -> Option<()> {
     let backend = maps::backend(packet.rival)?;
     let addr = address_of(backend, packet.family);

@@ -31,9 +31,10 @@ use nix::net::if_::if_indextoname;
 
 use super::{
     AdmissionMaps, Calls, Counts, Datapath, DatapathError, FlowAccounts, FlowLog, FlowTable, Hook,
-    LogCounters, Peers, Reasons, TrafficCounts, bpffs,
+    LogCounters, Peers, Reasons, TrafficCounts, bpffs, lift_memlock,
     live::LiveMaps,
     object::{MAPS, open_map, program_error, take_over_dispatcher},
+    primitives::Exchanger,
     stem::{self, PROGRAMS},
     tables::Tables,
     takeover,
@@ -111,11 +112,13 @@ impl BpfDatapath {
     /// # Errors
     /// When there is no BPF file system, what is in use does not fit the sizes, or the kernel refuses a program.
     pub fn open(options: &Options) -> Result<Self, DatapathError> {
+        lift_memlock()?;
         let bpffs = options.bpffs.clone();
         bpffs::ensure(&bpffs)?;
         let lock = bpffs::lock(&bpffs)?;
         stem::ensure(&bpffs)?;
         let (mut object, maps) = takeover::take_over(&bpffs, &options.sizes)?;
+        Exchanger::provide(&mut object, &maps)?;
         let mut dispatchers = BTreeMap::new();
         for hook in Hook::ALL {
             let (dispatcher, _, _) = hook.names();

@@ -7,15 +7,19 @@ use std::{
     time::Duration,
 };
 
-use ebpf_common::call::{Call, CallState, OutcomeKey, Outcomes, QUEUE_CELLS, Queue};
+use ebpf_common::{
+    call::{Call, CallState, OutcomeKey, Outcomes, QUEUE_CELLS, Queue},
+    layout::{EXCHANGE_CALLS, Exchange},
+};
 
-use super::{DatapathError, batch::Batch, mapped::Mapped, raw::Raw};
+use super::{DatapathError, batch::Batch, mapped::Mapped, primitives::Exchanger, raw::Raw};
 
 /// A limit that is not renewed lapses after this time.
 const LIMIT_LIFETIME: Duration = Duration::from_secs(10);
 
 pub struct Calls {
     cells: Mapped<Call>,
+    exchanger: Exchanger,
     queues: Mapped<Queue>,
     outcomes: Batch<Raw<OutcomeKey>, Raw<Outcomes>>,
 }
@@ -24,6 +28,7 @@ impl Calls {
     pub(super) fn open(maps: &Path) -> Result<Self, DatapathError> {
         Ok(Self {
             cells: Mapped::open("CALLS", &maps.join("CALLS"))?,
+            exchanger: Exchanger::open(maps)?,
             queues: Mapped::open("QUEUES", &maps.join("QUEUES"))?,
             outcomes: Batch::open("OUTCOMES", &maps.join("OUTCOMES"))?,
         })
@@ -48,7 +53,7 @@ impl Calls {
     /// except for calls that a packet changed meanwhile.
     pub fn scan<T>(&self, mut review: impl FnMut(&Call) -> Option<(CallState, T)>) -> Vec<T> {
         let mut results = Vec::new();
-        for cell in (0..self.cells.len()).filter_map(|index| self.cells.at(index)) {
+        for (index, cell) in (0..self.cells.len()).filter_map(|it| Some((it, self.cells.at(it)?))) {
             // SAFETY: an aligned word of the mapping, which the programs change atomically.
             let word = unsafe { AtomicU64::from_ptr(&raw mut (*cell.as_ptr()).state.0) };
             if word.load(Relaxed) == 0 {
@@ -56,10 +61,15 @@ impl Calls {
             }
             // SAFETY: plain integers. A torn read is of a changed state, which fails the exchange below.
             let call = unsafe { cell.read_volatile() };
+            let request = |next: CallState| Exchange {
+                old: call.state.0,
+                new: next.0,
+                map: EXCHANGE_CALLS,
+                index,
+                ..Exchange::default()
+            };
             if let Some((next, result)) = review(&call)
-                && word
-                    .compare_exchange(call.state.0, next.0, Relaxed, Relaxed)
-                    .is_ok()
+                && self.exchanger.exchange(word, &request(next))
             {
                 let change = next.load().wrapping_sub(call.state.load());
                 self.queue(call.state.backend())

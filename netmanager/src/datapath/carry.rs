@@ -91,7 +91,7 @@ pub(super) fn check_room(maps: &Path, sizes: &Sizes) -> Result<(), DatapathError
         backends.2 = backends.2.max(used);
     }
     if maps.join(FLOWS_DIRECT).exists() {
-        let places = DirectFlows::open(&maps.join(FLOWS_DIRECT))?;
+        let places = DirectFlows::open(maps)?;
         if entries(FLOWS_DIRECT, sizes) != Some(places.len()) {
             flows.2 += places.all().count() as u32;
         }

@@ -74,7 +74,7 @@ impl FlowTable {
     /// # Errors
     /// When they cannot be opened.
     pub fn connections(maps: &Path) -> Result<Self, DatapathError> {
-        let places = DirectFlows::open(&maps.join(FLOWS_DIRECT))?;
+        let places = DirectFlows::open(maps)?;
         Self::new("FLOWS", maps, Some(places))
     }
 

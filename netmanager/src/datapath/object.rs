@@ -15,19 +15,13 @@ use ebpf_common::layout::{
 };
 
 use super::{
-    DatapathError, Hook, Sizes,
+    DatapathError, Hook, Primitives, Sizes, lift_memlock,
     places::FLOWS_DIRECT,
     stem::{self, PROGRAMS},
 };
 
-/// The kernel programs (`cargo xtask ebpf` builds them).
-static OBJECT: &[u8] = aya::include_bytes_aligned!(concat!(
-    env!("CARGO_MANIFEST_DIR"),
-    "/../ebpf/prebuilt/weft.bpf.o"
-));
-
-/// Every map, with the bytes of its key and value.
-pub(super) const MAPS: [(&str, usize, usize); 34] = [
+/// Every pinned map, with the bytes of its key and value. Only the portable object has `LOCKS`.
+pub(super) const MAPS: [(&str, usize, usize); 35] = [
     ("CONFIG", 4, size_of::<Config>()),
     ("ENDPOINTS", 4, size_of::<Endpoint>()),
     ("LOCAL", size_of::<Addr>(), size_of::<Endpoint>()),
@@ -61,6 +55,7 @@ pub(super) const MAPS: [(&str, usize, usize); 34] = [
     ("LOG", 0, 0),
     ("LOG_CONFIG", 4, size_of::<LogConfig>()),
     ("LOG_STATE", 4, size_of::<LogState>()),
+    ("LOCKS", 4, 64),
     ("PROGRAMS", 4, 4),
 ];
 
@@ -105,7 +100,7 @@ pub(super) fn load(maps: &Path, bpffs: &Path, sizes: &Sizes) -> Result<Ebpf, Dat
             loader.map_max_entries(name, entries);
         }
     }
-    let loaded = loader.load(OBJECT);
+    let loaded = loader.load(Primitives::chosen().object());
     // Free the parsed kernel BTF (about 15 MiB) before the verifier charges its 25 MiB to the same memory limit.
     drop(loader);
     #[cfg(target_env = "gnu")]
@@ -118,7 +113,9 @@ pub(super) fn load(maps: &Path, bpffs: &Path, sizes: &Sizes) -> Result<Ebpf, Dat
 
 /// Loads all programs over maps of their own, and drops both.
 pub(super) fn try_load() -> Result<(), DatapathError> {
-    let mut object = Ebpf::load(OBJECT).map_err(|source| DatapathError::Load(Box::new(source)))?;
+    lift_memlock()?;
+    let object = Ebpf::load(Primitives::chosen().object());
+    let mut object = object.map_err(|source| DatapathError::Load(Box::new(source)))?;
     for (dispatcher, program, _) in Hook::ALL.map(Hook::names) {
         load_program(&mut object, dispatcher)?;
         load_program(&mut object, program)?;

@@ -9,10 +9,11 @@ use std::{
 
 use aya::maps::MapData;
 use ebpf_common::layout::{
-    Connection, FLOW_REVERSE, Flow, FlowKey, PLACE_BITS, PLACE_EMPTY, PLACE_LIVE, direct_flow,
+    Connection, EXCHANGE_FLOWS, Exchange, FLOW_REVERSE, Flow, FlowKey, PLACE_BITS, PLACE_EMPTY,
+    PLACE_LIVE, direct_flow,
 };
 
-use super::{DatapathError, mapped::Mapped};
+use super::{DatapathError, mapped::Mapped, primitives::Exchanger};
 
 pub(super) const FLOWS_DIRECT: &str = "FLOWS_DIRECT";
 /// Attempts to read a slot without a concurrent write.
@@ -20,12 +21,18 @@ const TRIES: usize = 8;
 
 /// The direct-mapped connection slots.
 #[derive(Debug)]
-pub struct DirectFlows(Mapped<Connection>);
+pub struct DirectFlows {
+    cells: Mapped<Connection>,
+    exchanger: Exchanger,
+}
 
 impl DirectFlows {
-    /// Opens the map that is pinned at `path`.
-    pub(super) fn open(path: &Path) -> Result<Self, DatapathError> {
-        Mapped::open(FLOWS_DIRECT, path).map(Self)
+    /// Opens the map that is pinned in `maps`.
+    pub(super) fn open(maps: &Path) -> Result<Self, DatapathError> {
+        Ok(Self {
+            cells: Mapped::open(FLOWS_DIRECT, &maps.join(FLOWS_DIRECT))?,
+            exchanger: Exchanger::open(maps)?,
+        })
     }
 
     /// Maps the slots into memory. The mapping outlives the descriptor.
@@ -33,21 +40,24 @@ impl DirectFlows {
     /// # Errors
     /// When the map's values are not connection slots, or mmap fails.
     pub fn new(data: &MapData) -> Result<Self, DatapathError> {
-        Mapped::new(FLOWS_DIRECT, data).map(Self)
+        Ok(Self {
+            cells: Mapped::new(FLOWS_DIRECT, data)?,
+            exchanger: Exchanger::default(),
+        })
     }
 
     pub(super) const fn len(&self) -> u32 {
-        self.0.len()
+        self.cells.len()
     }
 
     fn state(&self, place: u32) -> Option<&AtomicU64> {
-        let connection = self.0.at(place)?;
+        let connection = self.cells.at(place)?;
         // SAFETY: an aligned word of the mapping, which lives as long as `self`; programs change it atomically.
         Some(unsafe { AtomicU64::from_ptr(&raw mut (*connection.as_ptr()).state) })
     }
 
     fn spilled(&self, place: u32) -> Option<&AtomicU32> {
-        let connection = self.0.at(place)?;
+        let connection = self.cells.at(place)?;
         // SAFETY: as in `state`.
         Some(unsafe { AtomicU32::from_ptr(&raw mut (*connection.as_ptr()).spilled_s) })
     }
@@ -57,7 +67,7 @@ impl DirectFlows {
         let read = |place| {
             // SAFETY: as in `read`.
             let connection = self
-                .0
+                .cells
                 .at(place)
                 .map(|memory| unsafe { memory.as_ptr().read_volatile() });
             connection.map(|connection| (place, connection))
@@ -69,7 +79,7 @@ impl DirectFlows {
 
     /// The connection in a slot, if any.
     fn read(&self, place: u32) -> Option<Connection> {
-        let (state, memory) = (self.state(place)?, self.0.at(place)?);
+        let (state, memory) = (self.state(place)?, self.cells.at(place)?);
         for _ in 0..TRIES {
             let before = state.load(Ordering::Acquire);
             if before & PLACE_BITS != PLACE_LIVE {
@@ -127,12 +137,14 @@ impl DirectFlows {
         let Some(connection) = self.find(key).filter(is_it) else {
             return false;
         };
-        let left = connection.state & !PLACE_BITS | PLACE_EMPTY;
-        self.state(direct_flow(key)).is_some_and(|state| {
-            state
-                .compare_exchange(connection.state, left, Ordering::AcqRel, Ordering::Relaxed)
-                .is_ok()
-        })
+        let request = Exchange {
+            old: connection.state,
+            new: connection.state & !PLACE_BITS | PLACE_EMPTY,
+            map: EXCHANGE_FLOWS,
+            index: direct_flow(key),
+            ..Exchange::default()
+        };
+        (self.state(request.index)).is_some_and(|it| self.exchanger.exchange(it, &request))
     }
 
     /// Marks all slots as spilled, so that lookups also consult `FLOWS`.

@@ -2,35 +2,31 @@
 //!
 //! Vendors backport eBPF to older kernels, so a version refuses none: an untested kernel is judged by a trial load.
 
-use std::{env::consts::ARCH, fs};
+use std::fs;
 
 use aya::programs::ProgramError;
 use netmanager_api::causes::chain;
-use rustix::process::{Resource, Rlimit, setrlimit};
 
-use super::{DatapathError, object};
+use super::{
+    DatapathError,
+    kernel::{self, Version, version},
+    object,
+};
 
-/// The oldest kernel that Weft is tested on (Debian 12's).
-const OLDEST_TESTED: (u32, u32) = (6, 1);
+/// The oldest kernel that Weft is tested on (Debian 11's).
+const OLDEST_TESTED: Version = (5, 10);
 /// Words of the verifier, and the feature whose absence they show.
-const SYMPTOMS: [(&str, &str); 5] = [
+const SYMPTOMS: [(&str, &str); 2] = [
     ("unknown#155", "bpf_redirect_peer (Linux 5.10)"),
-    ("unknown#160", "bpf_ktime_get_coarse_ns (Linux 5.11)"),
-    (
-        "BPF_STX uses reserved fields",
-        "atomic operations such as compare-and-swap (Linux 5.12)",
-    ),
-    (
-        "tail_calls are not allowed",
-        "a JIT that mixes tail calls and function calls (Linux 5.10, on arm64 6.0)",
-    ),
     (
         "program is too large",
         "a verifier that prunes enough paths",
     ),
 ];
+/// The first kernel with mount_setattr(2).
+const MOUNT_SETATTR_SINCE: Version = (5, 12);
 /// The first kernel with TCX.
-const TCX_SINCE: (u32, u32) = (6, 6);
+const TCX_SINCE: Version = (6, 6);
 /// Capabilities by bit (`linux/capability.h`); SYS_ADMIN implies BPF and PERFMON.
 const NET_ADMIN: u32 = 12;
 const SYS_ADMIN: u32 = 21;
@@ -48,18 +44,13 @@ pub struct Preflight {
 /// # Errors
 /// Names the first thing that is missing.
 pub fn preflight() -> Result<Preflight, DatapathError> {
-    let read = |path: &str| {
-        fs::read_to_string(path).map_err(|source| DatapathError::File {
-            what: "read",
-            path: path.into(),
-            source,
-        })
-    };
-    check(
-        &read("/proc/sys/kernel/osrelease")?,
-        &read("/proc/self/status")?,
-        object::try_load,
-    )
+    let path = "/proc/self/status";
+    let status = fs::read_to_string(path).map_err(|source| DatapathError::File {
+        what: "read",
+        path: path.into(),
+        source,
+    })?;
+    check(&kernel::release(), &status, object::try_load)
 }
 
 /// Checks kernel and capabilities, given the texts of the kernel's release and the process's status.
@@ -88,27 +79,36 @@ fn check(
     }
     let is_untested = version < OLDEST_TESTED;
     if is_untested {
-        // Before 5.11, maps count against this limit, which would hide the verifier's answer.
-        let _ = setrlimit(
-            Resource::Memlock,
-            Rlimit {
-                current: None,
-                maximum: None,
-            },
-        );
-        try_load().map_err(|error| DatapathError::TrialLoad {
-            release: release.to_owned(),
-            reason: reason(&error),
-        })?;
+        try_load().map_err(|it| refusal(release, &it))?;
     }
     Ok(Preflight {
         warning: is_untested.then(|| {
             format!(
-                "Linux {release} loads Weft's eBPF programs, but kernels before 6.1 are untested"
+                "Linux {release} loads Weft's eBPF programs, but kernels before 5.10 are untested"
             )
         }),
         has_tcx: version >= TCX_SINCE,
     })
+}
+
+/// [`preflight`] with a trial load on every kernel. Returns the warnings, also those that concern only instances.
+///
+/// # Errors
+/// As [`preflight`].
+pub fn check_machine() -> Result<Vec<String>, DatapathError> {
+    let (found, release) = (preflight()?, kernel::release());
+    object::try_load().map_err(|it| refusal(&release, &it))?;
+    let mounts = (version(&release) < MOUNT_SETATTR_SINCE).then(|| {
+        format!("Linux {release} refuses a readOnly hostPath that has writable mounts inside it; 5.12 protects those")
+    });
+    Ok(found.warning.into_iter().chain(mounts).collect())
+}
+
+fn refusal(release: &str, error: &DatapathError) -> DatapathError {
+    DatapathError::TrialLoad {
+        release: release.to_owned(),
+        reason: reason(error),
+    }
 }
 
 /// The cause of a failed load, without the verifier's whole log.
@@ -119,13 +119,7 @@ fn reason(error: &DatapathError) -> String {
             verifier_log,
         } = &**source
     {
-        let verdict = verdict(&verifier_log.to_string()).unwrap_or_else(|| io_error.to_string());
-        return match ARCH {
-            "aarch64" => format!(
-                "{verdict} (arm64's JIT has atomic operations since 5.18, and tail calls beside function calls since 6.0)"
-            ),
-            _ => verdict,
-        };
+        return verdict(&verifier_log.to_string()).unwrap_or_else(|| io_error.to_string());
     }
     chain(error)
 }
@@ -147,17 +141,6 @@ fn verdict(log: &str) -> Option<String> {
     )
 }
 
-/// Major and minor of a release such as `6.1.0-28-amd64`; (0, 0) where it is none.
-fn version(release: &str) -> (u32, u32) {
-    let mut numbers = release
-        .split(|c: char| !c.is_ascii_digit())
-        .map(str::parse::<u32>);
-    match (numbers.next(), numbers.next()) {
-        (Some(Ok(major)), Some(Ok(minor))) => (major, minor),
-        _ => (0, 0),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -167,7 +150,8 @@ mod tests {
     #[test]
     fn an_untested_kernel_is_judged_by_a_load_and_tcx_by_version() {
         for (release, is_tested, has_tcx) in [
-            ("5.14.0-503.el9.x86_64\n", false, false),
+            ("4.18.0-553.el8.x86_64\n", false, false),
+            ("5.10.0-36-arm64", true, false),
             ("nonsense", false, false),
             ("6.1.0-28-amd64\n", true, false),
             ("6.5.13", true, false),
@@ -189,7 +173,7 @@ mod tests {
     fn the_verifiers_last_words_name_what_is_missing() {
         let message =
             |line| verdict(&format!("0: (bf) r6 = r1\n{line}\nprocessed 9 insns\n")).unwrap();
-        assert!(message("invalid func unknown#160").contains("lacks bpf_ktime_get_coarse_ns"));
+        assert!(message("invalid func unknown#155").contains("lacks bpf_redirect_peer"));
         assert!(message("R1 !read_ok").ends_with("says \"R1 !read_ok\""));
     }
 

@@ -3,9 +3,9 @@
 use ebpf_common::{
     call::{OutcomeKey, Outcomes},
     layout::{
-        Account, Addr, Arrival, Backend, CallerKey, Config, Count, Endpoint, Flow, FlowKey,
-        LogConfig, LogState, Peer, RefusedKey, Settled, TargetKey, Traffic, TrafficKey, Vip,
-        VipKey,
+        Account, Addr, Arrival, Backend, CallerKey, Config, Count, Endpoint, Exchange, Flow,
+        FlowKey, LogConfig, LogState, Peer, RefusedKey, Settled, TargetKey, Traffic, TrafficKey,
+        Vip, VipKey,
     },
 };
 
@@ -22,9 +22,9 @@ macro_rules! plain {
     )*};
 }
 plain!(
-    Account, Addr, Arrival, Backend, CallerKey, Config, Count, Endpoint, Flow, FlowKey, LogConfig,
-    LogState, OutcomeKey, Outcomes, Peer, RefusedKey, Settled, TargetKey, Traffic, TrafficKey, Vip,
-    VipKey
+    Account, Addr, Arrival, Backend, CallerKey, Config, Count, Endpoint, Exchange, Flow, FlowKey,
+    LogConfig, LogState, OutcomeKey, Outcomes, Peer, RefusedKey, Settled, TargetKey, Traffic,
+    TrafficKey, Vip, VipKey
 );
 
 /// The bytes of a layout type.

@@ -245,12 +245,11 @@ fn prepare(
                 source: error,
             })?;
     }
-    let places = next.maps.join(FLOWS_DIRECT);
-    let is_asked = places.exists();
+    let is_asked = next.maps.join(FLOWS_DIRECT).exists();
     let mut object = load(&next.maps, bpffs, sizes)?;
     if !is_asked {
         // All connections are brought to `FLOWS`.
-        DirectFlows::open(&places)?.ask_flows(now_s());
+        DirectFlows::open(&next.maps)?.ask_flows(now_s());
     }
     for hook in Hook::ALL {
         load_program(&mut object, hook.names().1)?;

@@ -136,6 +136,7 @@ struct PastPacket {
 
 fn stage(places: u32) -> Stage {
     let mut stage = Stage::new(Sizes {
+        primitives: Sizes::default().primitives,
         flows: 256,
         recent: 4096,
         ageing: AGEING,

@@ -2,7 +2,7 @@
 //!
 //! A [`Node`] is one load of the committed object with its own small maps. A test run has only the loopback device, so
 //! the `ENDPOINTS` entry at loopback's index selects the sender, and the MAC addresses that the program wrote identify
-//! the receiver. `WEFT_BPF_OBJECT` selects another object.
+//! the receiver. `WEFT_TEST_PRIMITIVES` selects the other build, and `WEFT_BPF_OBJECT` another file of it.
 
 pub mod bytes;
 pub mod flows;
@@ -12,7 +12,7 @@ pub mod stage;
 pub mod talk;
 pub mod wire;
 
-use std::{net::IpAddr, path::PathBuf};
+use std::{env, fs, net::IpAddr};
 
 use aya::{
     Ebpf, EbpfLoader, TestRun, TestRunOptions,
@@ -25,14 +25,17 @@ use aya::{
 };
 use ebpf_common::{
     layout::{
-        Account, Addr, Backend, CONFIG_ADMISSION, CallerKey, Config, Count, DIRECT_FLOWS,
-        DIRECT_PLACES, ENDPOINT_PLAIN_REDIRECT, Endpoint, Event, LogConfig, LogState, PROGRAM_POD,
-        PROGRAM_TUNNEL, Peer, RefusedKey, Settled, TargetKey, Traffic, TrafficKey, Vip, VipKey,
-        direct_link,
+        Account, Addr, Backend, CONFIG_ADMISSION, CONFIG_HOLD_NEW, CallerKey, Config, Count,
+        DIRECT_FLOWS, DIRECT_PLACES, ENDPOINT_PLAIN_REDIRECT, Endpoint, Event, Exchange, LogConfig,
+        LogState, PROGRAM_POD, PROGRAM_TUNNEL, Peer, RefusedKey, Settled, TargetKey, Traffic,
+        TrafficKey, Vip, VipKey, direct_link,
     },
     reason::Reason,
 };
-use weft_netmanager::admission::Rules;
+use weft_netmanager::{
+    admission::Rules,
+    datapath::{Primitives, lift_memlock},
+};
 
 use self::bytes::Bytes;
 
@@ -44,6 +47,8 @@ pub const REDIRECTED: u32 = 7;
 const DEVICE: u32 = 1;
 /// Byte offset of `ifindex` in `struct __sk_buff` (linux/bpf.h).
 const IFINDEX: usize = 40;
+
+const EXCHANGE: &str = "weft_exchange";
 
 /// A program, and the dispatcher that calls it through a slot of `PROGRAMS`.
 #[derive(Clone, Copy)]
@@ -84,7 +89,7 @@ pub enum EndpointMaps {
     ByPlace,
 }
 
-/// Capacities of the maps that a test may fill.
+/// Capacities of the maps that a test may fill, and the build that has them.
 #[derive(Clone, Copy, Debug)]
 pub struct Sizes {
     /// Entries of `FLOWS`.
@@ -95,6 +100,7 @@ pub struct Sizes {
     pub ageing: u32,
     /// Slots of `FLOWS_DIRECT`, at least 1.
     pub places: u32,
+    pub primitives: Primitives,
 }
 
 impl Default for Sizes {
@@ -104,6 +110,7 @@ impl Default for Sizes {
             recent: 4096,
             ageing: 512,
             places: DIRECT_FLOWS,
+            primitives: Primitives::chosen(),
         }
     }
 }
@@ -114,21 +121,26 @@ pub struct Node {
     /// The kernel empties a program array when the last descriptor of it is closed.
     programs: ProgramArray<MapData>,
     known: EndpointMaps,
+    primitives: Primitives,
+    is_holding: bool,
 }
 
 impl Node {
     /// Creates the object's maps.
     #[must_use]
     pub fn load(sizes: Sizes) -> Self {
-        let path = object_path();
+        lift_memlock().expect("root may lock memory");
+        let other =
+            env::var_os("WEFT_BPF_OBJECT").filter(|_| sizes.primitives == Primitives::chosen());
+        let other = other.map(|it| fs::read(it).expect("WEFT_BPF_OBJECT names a file"));
         let mut ebpf = EbpfLoader::new()
             .map_max_entries("FLOWS", sizes.flows)
             .map_max_entries("FLOWS_LRU", sizes.recent)
             .map_max_entries("AGEING", sizes.ageing)
             .map_max_entries("FLOWS_DIRECT", sizes.places)
             .map_max_entries("SLOTS", 65_536)
-            .load_file(&path)
-            .unwrap_or_else(|error| panic!("{} does not load: {error:?}", path.display()));
+            .load(other.as_deref().unwrap_or(sizes.primitives.object()))
+            .unwrap_or_else(|error| panic!("the object does not load: {error:?}"));
         let programs = ebpf
             .take_map("PROGRAMS")
             .expect("the object has PROGRAMS")
@@ -138,6 +150,8 @@ impl Node {
             ebpf,
             programs,
             known: EndpointMaps::Both,
+            primitives: sizes.primitives,
+            is_holding: false,
         }
     }
 
@@ -166,23 +180,23 @@ impl Node {
         }
     }
 
-    /// Instructions that the verifier processed, per program.
+    /// Instructions that the verifier processed, per loaded program. Linux tells them since 5.16.
     #[must_use]
-    pub fn verified(&mut self) -> Vec<(&str, u32)> {
+    pub fn verified(&mut self) -> Vec<(&str, Option<u32>)> {
         self.provide(POD);
         self.provide(TUNNEL);
         self.ebpf
             .programs()
             .filter_map(|(name, program)| {
                 let info = program.info().ok()?;
-                let count = info.verified_instruction_count();
-                Some((name, count.expect("the kernel is 5.16 or later")))
+                Some((name, info.verified_instruction_count()))
             })
             .collect()
     }
 
     /// Writes the mesh and node configuration.
     pub fn configure(&mut self, config: &Config) {
+        self.is_holding = config.flags & CONFIG_HOLD_NEW != 0;
         self.array::<96>("CONFIG")
             .set(0, config.to_array(), 0)
             .expect("CONFIG has one element");
@@ -330,7 +344,27 @@ impl Node {
     /// Runs a frame as received on a device of this network namespace. Safe to call concurrently.
     #[must_use]
     pub fn from_link(&self, device: u32, frame: &[u8]) -> Outcome {
-        self.run(POD.dispatcher, Some(device), frame)
+        loop {
+            let outcome = self.run(POD.dispatcher, Some(device), frame);
+            // A test run delivers nothing, so a packet that starts over through its link's queue is run again here.
+            let starts_over = outcome.action == REDIRECTED && outcome.bytes == frame;
+            if !starts_over || self.primitives == Primitives::Native || self.is_holding {
+                return outcome;
+            }
+        }
+    }
+
+    /// Loads the portable object's program for [`Node::exchange`].
+    pub fn provide_exchange(&mut self) {
+        let program = self.ebpf.program_mut(EXCHANGE).expect("a portable object");
+        let program: &mut SchedClassifier = program.try_into().expect("a classifier");
+        program.load().expect("the verifier accepts it");
+    }
+
+    /// User space's compare-and-swap; true on success. Safe to call concurrently.
+    #[must_use]
+    pub fn exchange(&self, request: &Exchange) -> bool {
+        self.run(EXCHANGE, None, &request.to_array::<40>()).action == 1
     }
 
     /// An IP packet that comes out of the tunnel, through the dispatcher.
@@ -563,19 +597,6 @@ fn clear<K: aya::Pod, V: aya::Pod>(map: &mut HashMap<&mut MapData, K, V>) {
     for key in keys {
         map.remove(&key).expect("the key is there");
     }
-}
-
-/// The object under test.
-fn object_path() -> PathBuf {
-    std::env::var_os("WEFT_BPF_OBJECT").map_or_else(
-        || {
-            PathBuf::from(concat!(
-                env!("CARGO_MANIFEST_DIR"),
-                "/../../ebpf/prebuilt/weft.bpf.o"
-            ))
-        },
-        PathBuf::from,
-    )
 }
 
 /// An address as maps hold it.

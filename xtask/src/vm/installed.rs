@@ -15,9 +15,9 @@ use super::{
 };
 use crate::{arch::Arch, debian::Apt, tally::Tally};
 
-/// Debian's essential packages that the guest uses, and systemd. The .deb's own dependencies are added.
-const BASE: &str = "base-files, base-passwd, bash, coreutils, dash, diffutils, dpkg, findutils, grep, \
-    init-system-helpers, kmod, libc-bin, mount, sed, systemd, util-linux";
+/// Debian's essential packages that the guest uses, systemd, and those for a container. The .deb's own dependencies are added.
+const BASE: &str = "base-files, base-passwd, bash, busybox-static, coreutils, dash, diffutils, dpkg, findutils, grep, \
+    init-system-helpers, kmod, libc-bin, mount, runc, sed, systemd, tar, util-linux";
 
 pub(super) fn run(kernel: &Kernel, deb: &Path) -> Result<Tally> {
     let depends = output(Command::new("dpkg-deb").arg("-f").arg(deb).arg("Depends"))?;
@@ -29,6 +29,11 @@ pub(super) fn run(kernel: &Kernel, deb: &Path) -> Result<Tally> {
     ];
     let root = root.as_path();
     Machine { kernel, root }.run(Clock::Real, &variables, include_str!("systemd.sh"))
+}
+
+/// The root in which the packet tests of a foreign `arch` run.
+pub(super) fn test_root(arch: Arch) -> Result<PathBuf> {
+    root(arch, &format!("{BASE}, iproute2, libgcc-s1"))
 }
 
 /// A cached root file system with `packages` and their dependencies.

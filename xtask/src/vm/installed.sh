@@ -89,6 +89,71 @@ the_scope_ends_with_the_last_instance_and_the_agent() {
     is_gone '/sys/fs/cgroup/weft-*'
 }
 
+# An archive as from docker save, with a web server.
+write_image() {
+    mkdir -p image/root/www
+    cp /bin/busybox image/root
+    echo 'Hello from a container' > image/root/www/index.html
+    tar -cf image/layer.tar -C image/root .
+    cat > image/config.json << END
+{ "architecture": "$(dpkg --print-architecture)", "os": "linux", "config": { "Cmd": ["/busybox", "httpd", "-f", "-h", "/www"] },
+  "rootfs": { "type": "layers", "diff_ids": ["sha256:$(sha256sum < image/layer.tar | cut -c-64)"] } }
+END
+    echo '[{ "Config": "config.json", "RepoTags": ["web:1"], "Layers": ["layer.tar"] }]' > image/manifest.json
+    tar -cf image.tar -C image manifest.json config.json layer.tar
+}
+
+fetch_in_lab() { weft lab exec near-1 -- curl -fsS --max-time 20 "http://$1/" | grep 'from a container'; }
+
+# Applies the lab's goal with these further VIPs.
+apply_in_lab() {
+    weft apply -f - << END
+apiVersion: weft.dev/v1alpha1
+kind: MeshApplication
+metadata: { name: pair }
+spec:
+  services:
+    - name: web
+      image: web:1
+      ports: [{ name: http, port: 80 }]
+      vips: [{ policy: balanced, address: $VIP }, $1]
+      requests: { memory: 64Mi, ephemeralStorage: 100Mi }
+      constraints: { cluster: far }
+  grants: [{ toHostsOf: near }]
+END
+}
+
+a_lab_serves_a_container_across_two_nodes() {
+    systemctl stop weft-lead weft-netmanager
+    weft-netmanager check
+    rm -r ~/.config/weft
+    write_image
+    echo 'clusters: [{ name: near }, { name: far }]' > pair.yaml
+    weft lab up -f pair.yaml --lease 5m
+    weft image load image.tar
+    eventually apply_in_lab ''
+    eventually fetch_in_lab $VIP
+}
+
+no_call_fails_while_both_netmanagers_restart() {
+    while [ ! -e restarted ]; do
+        fetch_in_lab $VIP || echo failed
+        sleep 0.5
+    done > calls &
+    weft lab kill near-1 far-1 --only=--node
+    fetch_in_lab $VIP
+    weft lab start near-1 far-1
+    # Only a NetManager that runs can add an address.
+    eventually apply_in_lab '{ policy: closest, address: 10.25.0.80 }'
+    eventually fetch_in_lab 10.25.0.80
+    touch restarted
+    wait
+    echo "$(grep -c container calls) calls were answered" >&3
+    [ "$(sort -u calls)" = 'Hello from a container' ]
+    weft lab down
+}
+
 run_tests the_package_installs lead_agent_and_netmanager_serve_a_page_by_vip \
     limits_outlast_a_reload_of_systemd_and_a_stop_of_the_agent a_restarted_agent_adopts_the_instance \
-    an_oom_kill_ends_nothing_else the_scope_ends_with_the_last_instance_and_the_agent
+    an_oom_kill_ends_nothing_else the_scope_ends_with_the_last_instance_and_the_agent \
+    a_lab_serves_a_container_across_two_nodes no_call_fails_while_both_netmanagers_restart

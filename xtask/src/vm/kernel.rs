@@ -23,7 +23,10 @@ const PACKAGE: &str = "linux-image-";
 /// A series of kernels.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Series {
-    /// Debian 12's own: the oldest that Weft serves, without TCX.
+    /// Debian 11's: the oldest that Weft serves, with the portable object.
+    #[value(name = "5.10")]
+    V5_10,
+    /// Debian 12's own, without TCX.
     #[value(name = "6.1")]
     V6_1,
     /// Debian 12's backport, which is Debian 13's. On arm64 it has pages of 16 KiB, as on a Raspberry Pi 5.
@@ -34,6 +37,7 @@ pub(crate) enum Series {
 impl fmt::Display for Series {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
+            Self::V5_10 => "5.10",
             Self::V6_1 => "6.1",
             Self::V6_12 => "6.12",
         })
@@ -44,6 +48,7 @@ impl Series {
     /// The suite whose metapackage is of this series.
     const fn suite(self) -> &'static str {
         match self {
+            Self::V5_10 => "bullseye-security",
             Self::V6_1 => "bookworm",
             Self::V6_12 => "bookworm-backports",
         }

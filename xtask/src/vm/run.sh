@@ -21,7 +21,7 @@ passed=0 failed=0
 printf '%s' "$TESTS" > /run/weft/tests
 while IFS="$(printf '\t')" read -r folder program name; do
     start=$(date +%s)
-    if (cd "$folder" && timeout 5m "$program" --ignored --exact "$name") < /dev/null > /run/weft/output 2>&1; then
+    if (cd "$HOST_ROOT$folder" && timeout 5m "$HOST_ROOT$program" --ignored --exact "$name") < /dev/null > /run/weft/output 2>&1; then
         passed=$((passed + 1)) verdict='ok     '
     else
         failed=$((failed + 1)) verdict='FAILED '

@@ -4,8 +4,10 @@ cp "/mnt$PACKAGE" /root/weft.deb
 mkdir -p "/lib/modules/$(uname -r)"
 mount --bind "/mnt$MODULES" "/lib/modules/$(uname -r)"
 modprobe -a virtio_blk ext4
-mkdir /var/lib/weft
+mkdir /var/lib/weft /var/lib/weft-lab
 mount /dev/vda /var/lib/weft
+mkdir /var/lib/weft/lab
+mount --bind /var/lib/weft/lab /var/lib/weft-lab
 printf '%s' "$CHECKS" > /root/checks.sh
 cat > /etc/systemd/system/checks.service << END
 [Unit]

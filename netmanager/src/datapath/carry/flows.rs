@@ -166,19 +166,18 @@ fn bits(flow: Flow) -> u32 {
 
 /// The direct slots of `from`, unless `to` shares them.
 fn left_behind(from: &Path, to: &Path) -> Result<Option<DirectFlows>, DatapathError> {
-    let (from, to) = (from.join(FLOWS_DIRECT), to.join(FLOWS_DIRECT));
-    if !from.exists() {
+    if !from.join(FLOWS_DIRECT).exists() {
         return Ok(None);
     }
-    let id = |path: &Path| {
-        MapInfo::from_pin(path)
+    let id = |maps: &Path| {
+        MapInfo::from_pin(maps.join(FLOWS_DIRECT))
             .map(|info| info.id())
             .map_err(|source| map_error(FLOWS_DIRECT, "query it", source))
     };
-    if id(&from)? == id(&to)? {
+    if id(from)? == id(to)? {
         return Ok(None);
     }
-    DirectFlows::open(&from).map(Some)
+    DirectFlows::open(from).map(Some)
 }
 
 /// Whether a connection is established and not closed.

@@ -4,8 +4,9 @@
 //! byte order.
 
 use ebpf_common::layout::{
-    Account, Addr, Backend, CallerKey, Config, Connection, Count, Endpoint, Event, Flow, FlowKey,
-    LogConfig, LogState, Peer, RefusedKey, Settled, TargetKey, Traffic, TrafficKey, Vip, VipKey,
+    Account, Addr, Backend, CallerKey, Config, Connection, Count, Endpoint, Event, Exchange, Flow,
+    FlowKey, LogConfig, LogState, Peer, RefusedKey, Settled, TargetKey, Traffic, TrafficKey, Vip,
+    VipKey,
 };
 
 /// A value that stands in map memory.
@@ -71,6 +72,7 @@ structs! {
     Addr { words }
     Connection { state, key, spilled_s, forward, reverse }
     Config { seed, mesh6, mesh4, node6, node4, mesh4_len, node, tunnel_ifindex, tunnel_mtu, flags, hold_until_s }
+    Exchange { header, old, new, map, index }
     Endpoint { addr6, addr4, number, ifindex, flags, quota, mac, host_mac, pad }
     VipKey { addr, port_be, proto, view }
     Vip { slot_base, slot_count, service, target_port_be, policy, flags, counter }

@@ -2,11 +2,15 @@
 
 use std::{sync::Barrier, thread};
 
-use ebpf_common::{addr::Policy, layout::ACCOUNT_TCP};
+use ebpf_common::{
+    addr::Policy,
+    layout::{ACCOUNT_TCP, EXCHANGE_CALLS, EXCHANGE_FLOWS, Exchange},
+};
 use nix::{
     sched::{CpuSet, sched_setaffinity},
     unistd::Pid,
 };
+use weft_netmanager::datapath::Primitives;
 use weft_tests::{
     Netns,
     program::{
@@ -156,8 +160,9 @@ fn race(stage: &Stage, sides: [Side; 2]) -> [RaceStats; 2] {
 }
 
 /// A node whose pods send by devices of their own, and where nobody must give way to others.
-fn stage() -> Stage {
+fn stage(primitives: Primitives) -> Stage {
     let mut stage = Stage::new(Sizes {
+        primitives,
         ageing: 8 * LIVES,
         ..Sizes::default()
     });
@@ -165,6 +170,14 @@ fn stage() -> Stage {
         stage.node.link(link, &Stage::endpoint(number));
     }
     stage
+}
+
+/// Each family with this kernel's build, and one with the portable build, which runs on all.
+fn cases() -> Vec<(Family, Primitives)> {
+    let mut cases = Vec::from(Family::BOTH.map(|it| (it, Primitives::chosen())));
+    cases.push((Family::V6, Primitives::Portable));
+    cases.dedup();
+    cases
 }
 
 fn netns() -> Netns {
@@ -179,8 +192,8 @@ fn netns() -> Netns {
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
 fn connections_of_two_cpus_that_want_one_place_are_each_translated_as_their_own() {
     netns().run(|| {
-        for family in Family::BOTH {
-            let mut stage = stage();
+        for (family, primitives) in cases() {
+            let mut stage = stage(primitives);
             stage.service(Policy::Balanced, 5, &[13]);
             stage.service(Policy::Balanced, 6, &[14]);
             let sides = [(6, 5, 3), (7, 6, 4)].map(|(port, service, pod)| Side {
@@ -200,8 +213,8 @@ fn connections_of_two_cpus_that_want_one_place_are_each_translated_as_their_own(
 /// Two services with one backend are called from one port, so their connections have the same reverse key.
 fn race_for_one_reverse_key(is_cell_taken: bool) {
     netns().run(|| {
-        for family in Family::BOTH {
-            let mut stage = stage();
+        for (family, primitives) in cases() {
+            let mut stage = stage(primitives);
             for (service, backend) in [(5, 13), (6, 13), (7, 14)] {
                 stage.service(Policy::Balanced, service, &[backend]);
             }
@@ -234,4 +247,31 @@ fn connections_of_two_cpus_from_one_port_to_one_backend_are_each_answered_by_the
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
 fn a_closed_connection_that_is_removed_leaves_the_reverse_entry_to_the_one_that_took_it_over() {
     race_for_one_reverse_key(true);
+}
+
+#[test]
+#[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
+fn the_portable_compare_and_swap_has_one_winner_for_each_value() {
+    let mut node = Node::load(Sizes {
+        primitives: Primitives::Portable,
+        ..Sizes::default()
+    });
+    node.provide_exchange();
+    for map in [EXCHANGE_CALLS, EXCHANGE_FLOWS] {
+        // Both count up, and a loser has fallen behind.
+        let wins = || {
+            let request = |old| Exchange {
+                old,
+                new: old + 1,
+                map,
+                index: 5,
+                ..Exchange::default()
+            };
+            let all = 0..u64::from(LIVES);
+            all.filter(|it| node.exchange(&request(*it))).count()
+        };
+        let wins =
+            thread::scope(|it| [it.spawn(wins), it.spawn(wins)].map(|it| it.join().unwrap()));
+        assert_eq!(wins[0] + wins[1], LIVES as usize, "{wins:?}");
+    }
 }

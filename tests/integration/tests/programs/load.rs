@@ -21,7 +21,7 @@ fn the_verifier_goes_through_every_program_with_half_of_its_patience_left() {
     ] {
         let count = verified.get(name).copied();
         assert!(
-            count.is_some_and(|count| count > 0 && count < LIMIT / 2),
+            count.is_some_and(|it| it.is_none_or(|count| count < LIMIT / 2)),
             "{name}: {count:?} instructions"
         );
     }

@@ -220,7 +220,7 @@ fn no_crate_of_the_product_names_a_crate_of_tests_for_any_purpose() {
 }
 
 #[test]
-fn the_kernel_programs_know_only_their_common_crate() {
+fn the_kernel_programs_know_only_their_own_crates() {
     let metadata = MetadataCommand::new()
         .manifest_path(concat!(
             env!("CARGO_MANIFEST_DIR"),
@@ -237,7 +237,8 @@ fn the_kernel_programs_know_only_their_common_crate() {
             .map(|dependency| dependency.name.as_str())
             .collect();
         assert!(
-            ours.iter().all(|name| *name == "ebpf-common"),
+            ours.iter()
+                .all(|name| ["ebpf-common", "weft-ebpf-locks"].contains(name)),
             "{} names {ours:?}",
             package.name
         );

@@ -1,6 +1,7 @@
-//! The eBPF programs' stack as Linux 6.1 counts it. Newer verifiers count less, and only the emulated tests run that one.
+//! The eBPF programs' stack as Linux 5.10 and 6.1 count it. Newer verifiers count less, and only the emulated tests run those.
 
 use aya_obj::{Object, generated::bpf_insn};
+use weft_netmanager::datapath::Primitives;
 
 const LIMIT: i32 = 512;
 const FRAME_ROUNDING: u32 = 32;
@@ -45,11 +46,12 @@ fn deepest(code: &[bpf_insn], starts: &[usize], start: usize) -> Vec<i32> {
 
 #[test]
 fn every_call_chain_fits_the_stack_of_linux_6_1() {
-    let path = concat!(
-        env!("CARGO_MANIFEST_DIR"),
-        "/../../ebpf/prebuilt/weft.bpf.o"
-    );
-    let mut object = Object::parse(&std::fs::read(path).unwrap()).unwrap();
+    check(Primitives::Native);
+    check(Primitives::Portable);
+}
+
+fn check(primitives: Primitives) {
+    let mut object = Object::parse(primitives.object()).unwrap();
     let sections = object.functions.keys().map(|it| it.0).collect();
     object.relocate_calls(&sections).unwrap();
     let mut most = 0;
@@ -58,7 +60,10 @@ fn every_call_chain_fits_the_stack_of_linux_6_1() {
         let starts = Vec::from_iter((0..code.len()).filter_map(|at| callee(code, at)));
         let frames = deepest(code, &starts, 0);
         most = most.max(frames.iter().sum());
-        assert!(most <= LIMIT, "{name} has frames of {frames:?} bytes");
+        assert!(
+            most <= LIMIT,
+            "{primitives:?} {name} has frames of {frames:?} bytes"
+        );
     }
     assert!(most > LIMIT / 2, "the frames were not found");
 }

@@ -160,13 +160,13 @@ impl Survey {
             None => report.add(Severity::Ok, "the nodes run Kubernetes 1.30 or later", ""),
         }
         let remedy = "a NetManager that cannot load its eBPF programs logs what is missing; upgrade such a node, or leave it out with node.nodeSelector";
-        match older("kernelVersion", (6, 1)) {
+        match older("kernelVersion", (5, 10)) {
             Some(old) => report.add(
                 Severity::Warning,
-                format!("Weft is untested before Linux 6.1, which these nodes lack: {old}"),
+                format!("Weft is untested before Linux 5.10, which these nodes lack: {old}"),
                 remedy,
             ),
-            None => report.add(Severity::Ok, "the nodes run Linux 6.1 or later", ""),
+            None => report.add(Severity::Ok, "the nodes run Linux 5.10 or later", ""),
         }
     }
 

@@ -20,7 +20,7 @@ fn each_clash_is_named_with_its_way_out_and_a_sound_cluster_has_none() {
     let cases: &[(Change, &str)] = &[
         (|_| {}, ""),
         (
-            |it| it.nodes[0]["info"]["kernelVersion"] = json!("5.15.0-1051-azure"),
+            |it| it.nodes[0]["info"]["kernelVersion"] = json!("5.4.0-1051-azure"),
             "nodes lack: n1",
         ),
         (
