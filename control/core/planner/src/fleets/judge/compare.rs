@@ -156,6 +156,8 @@ impl Control {
     fn change(&self, levels: Levels) -> Option<Change> {
         let most = match self.worst {
             Some(_) if levels.had_incident => self.usual * USUAL_SPREAD,
+            // Its past would excuse nearly anything.
+            None if levels.had_incident => return None,
             _ => f64::INFINITY,
         };
         let shifted = |it: Level| {

@@ -25,8 +25,12 @@ fn most<'a>(sites: &Sites<'a>, holds: impl Fn(&Window) -> bool) -> Option<Compar
 
 /// Finds that most of the wave's sites with steady calls have none any more, while those of the others go on.
 pub(super) fn stopped<'a>(wave: &Sites<'a>, others: &Sites<'a>) -> Comparison<'a> {
-    let steady =
-        |sites: &Sites<'a>| Vec::from_iter(sites.iter().copied().filter(|it| it.1.was_steady));
+    // A new leader may lack the past. Calls that no other site has may be a new service's, which come only at its start.
+    let is_known = others.iter().any(|it| it.1.lacks_past());
+    let steady = |sites: &Sites<'a>| {
+        let all = sites.iter().copied();
+        Vec::from_iter(all.filter(|it| it.1.was_steady || is_known && it.1.lacks_past()))
+    };
     let (wave, others) = (steady(wave), steady(others));
     let has_stopped = |it: &Window| {
         let limit = (GAPS * it.gap + STOP_SAMPLES).min(f64::from(MAX_SAMPLES) / 2.0);

@@ -204,6 +204,11 @@ impl Window {
         fails(self.before, usual) && (fails(self.after, 0.5) || self.after.calls == 0.0)
     }
 
+    /// True if it has had calls, and too little is known of the time before the wave to tell whether they were steady.
+    pub(super) fn lacks_past(&self) -> bool {
+        self.before.samples < STEADY_SAMPLES && self.recent.calls >= SITE_CALLS
+    }
+
     /// True if it has been without calls for longer than usual.
     pub(super) fn is_quiet(&self) -> bool {
         f64::from(self.idle) > self.gap + 1.0

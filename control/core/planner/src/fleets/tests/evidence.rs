@@ -29,6 +29,22 @@ fn an_outage_before_the_wave_excuses_no_bad_version_and_condemns_no_good_one() {
 }
 
 #[test]
+fn an_outage_that_has_just_ended_excuses_nothing_where_no_site_is_left_to_compare() {
+    for (percent, samples) in [(30, 1), (30, 2), (0, 1), (0, 2)] {
+        let mut shops = Shops::of(4).with_calls((percent, 20));
+        let usual = shops.calls.clone();
+        shops.calls.insert("1", (100, 20));
+        shops.run(6);
+        shops.calls = usual;
+        shops.run(samples);
+        shops.apply("2", "waves: []").unwrap();
+        shops.run(40);
+        let fate = shops.fate(2);
+        assert_eq!(fate.contains("Finished"), percent == 0, "{samples}: {fate}");
+    }
+}
+
+#[test]
 fn a_wave_waits_for_the_end_of_an_outage() {
     let mut shops = Shops::of(4).with_calls((60, 20));
     shops.calls.insert("1", (60, 20));

@@ -135,6 +135,12 @@ impl VerdictOracle {
         let objection = match (basis, self.harmed) {
             // Without earlier figures, a site whose calls have stopped looks like one without customers.
             (Basis::Readiness, (_, Some(Flaw::Mute))) if self.has_lost_figures => return Ok(()),
+            // Without other sites too, nothing tells a slow revision from a slow service.
+            (Basis::Readiness, (_, Some(Flaw::Laggy)))
+                if self.has_lost_figures && text.contains("no earlier calls") =>
+            {
+                return Ok(());
+            }
             (Basis::Check, _) if !is_tried(CHECK) => "its check has succeeded nowhere".to_owned(),
             (Basis::Calls | Basis::Check | Basis::Readiness, (calls, Some(flaw)))
                 if has_standard && calls >= HARM =>

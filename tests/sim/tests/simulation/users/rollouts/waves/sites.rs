@@ -144,9 +144,18 @@ impl WaveOracle {
         let mut earlier = slot
             .filter(|it| has_trouble || it.id.instance == new.id.instance)
             .take(if has_trouble { usize::MAX } else { 1 });
+        // A replica that a revision adds during an update may begin with the version that still serves.
+        let mut known = self.permitted(site).chain(self.open());
+        let slot = (new.service.as_str(), new.id.instance);
+        let is_added = known.any(|it| self.revisions[it].slots().any(|it| it == slot));
+        let mut siblings = self.sites[site].running.iter();
         let repeated = earlier
             .find(|it| it.is_like(&new))
+            .or_else(|| {
+                siblings.find(|it| is_added && it.service == new.service && it.is_like(&new))
+            })
             .map(|it| it.origins.clone());
+        drop(known);
         if permitted.is_empty() && repeated.is_none() && !self.enter(site, &open, mesh.now) {
             return Err(format!(
                 "waves: {new} starts, and neither a wave nor a word allows that"
