@@ -334,10 +334,13 @@ fn put_member(
     // A member from a lost history may have the number of another revision. The site's record has its last known one.
     let recorded = kb.fleets.get(name).and_then(|it| it.sites.get(cluster));
     let recorded = recorded.filter(|it| renews && it.refusal.is_none());
-    let old = member.map(|it| recorded.map_or(fleets::revision_of(it), |it| it.revision));
-    let old = old.and_then(|it| revisions?.get(&it));
+    // Such a doubt runs no job again.
+    let serves = |service: &Name| spec.services[service].runtime.restart.is_always();
     let images = new.images.clone();
     let restarted = spec.services.keys().filter(|service| {
+        let recorded = recorded.filter(|_| serves(service));
+        let old = member.map(|it| recorded.map_or(fleets::revision_of(it), |it| it.revision));
+        let old = old.and_then(|it| revisions?.get(&it));
         let (was, is) = (
             old.and_then(|it| it.restarts.get(*service)),
             new.restarts.get(*service),
@@ -359,14 +362,14 @@ fn put_member(
     for service in restarted {
         restarts::restart(kb, &service).map_err(|it| it.to_string())?;
     }
-    for (service, goal) in &spec.services {
+    for service in spec.services.keys() {
         let name = spec.name.service(service);
         share_image(kb, &name);
-        // A restart in a lost history leaves another digest behind the same template. A job is not run again for that.
+        // A restart in a lost history leaves another digest behind the same template. A stale one is all that its site can pull.
         let own = (kb.applications.service(&name)).and_then(|it| it.versions.image.as_ref());
         let differs = own.zip(images.get(service));
-        let differs = differs.is_some_and(|(own, due)| own.digest != due.digest);
-        if renews && differs && goal.runtime.restart.is_always() {
+        let differs = differs.is_some_and(|(own, due)| own.digest != due.digest && !own.is_stale);
+        if renews && differs && serves(service) {
             restarts::restart(kb, &name).map_err(|it| it.to_string())?;
         }
     }

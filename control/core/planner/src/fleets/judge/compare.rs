@@ -94,6 +94,8 @@ struct Levels {
     before: Option<Level>,
     /// True if `before` includes an incident, and so overstates what is usual there.
     had_incident: bool,
+    /// The share of failures since that incident, which stands in for the other sites' if there are none.
+    recovered: f64,
     after: Level,
 }
 
@@ -102,6 +104,7 @@ impl Levels {
         Some(Self {
             before: window.before.level(metric),
             had_incident: metric == Metric::Failures && window.had_incident,
+            recovered: window.recovered.unwrap_or(PLAIN_FAILURES / USUAL_SPREAD),
             after: window.after.level(metric)?,
         })
     }
@@ -156,8 +159,7 @@ impl Control {
     fn change(&self, levels: Levels) -> Option<Change> {
         let most = match self.worst {
             Some(_) if levels.had_incident => self.usual * USUAL_SPREAD,
-            // Its past would excuse nearly anything.
-            None if levels.had_incident => return None,
+            None if levels.had_incident => levels.recovered * USUAL_SPREAD,
             _ => f64::INFINITY,
         };
         let shifted = |it: Level| {

@@ -1,7 +1,7 @@
 //! Finds the calls that have stopped in a wave, and the refusals that have begun. Neither shows among the calls that are answered.
 
 use super::{
-    MAX_SAMPLES,
+    MAX_SAMPLES, USEFUL_CALLS,
     compare::{Comparison, Finding, Sites},
     window::{SITE_CALLS, Window},
 };
@@ -25,8 +25,9 @@ fn most<'a>(sites: &Sites<'a>, holds: impl Fn(&Window) -> bool) -> Option<Compar
 
 /// Finds that most of the wave's sites with steady calls have none any more, while those of the others go on.
 pub(super) fn stopped<'a>(wave: &Sites<'a>, others: &Sites<'a>) -> Comparison<'a> {
-    // A new leader may lack the past. Calls that no other site has may be a new service's, which come only at its start.
-    let is_known = others.iter().any(|it| it.1.lacks_past());
+    // A new leader may lack the past. Few calls may be a visitor's, and those that no other site has a new service's first.
+    let calls: f64 = wave.iter().map(|it| it.1.recent.calls).sum();
+    let is_known = calls >= USEFUL_CALLS && others.iter().any(|it| it.1.lacks_past());
     let steady = |sites: &Sites<'a>| {
         let all = sites.iter().copied();
         Vec::from_iter(all.filter(|it| it.1.was_steady || is_known && it.1.lacks_past()))

@@ -148,6 +148,8 @@ pub(super) struct Window {
     pub(super) was_steady: bool,
     /// True if `before` has an incident that seemed to be over, and so overstates what is usual.
     pub(super) had_incident: bool,
+    /// The share of failures between that incident and the wave, if the calls were enough.
+    pub(super) recovered: Option<f64>,
 }
 
 impl Window {
@@ -221,6 +223,7 @@ impl Window {
             .against(self.recent, Metric::Failures)
             .is_some_and(|it| it.0 <= 0.5);
         self.had_incident = self.recent.has_incident() && (is_over || self.idle > 0);
+        self.recovered = self.recovery.level(Metric::Failures).map(|it| it.value);
         self.was_steady = self.recent.calls >= SITE_CALLS
             && self.recent.busy >= STEADY_SAMPLES
             && !self.is_quiet();
