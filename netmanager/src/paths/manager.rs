@@ -261,7 +261,15 @@ impl Manager {
         if relay == Relay::Absent {
             return;
         }
-        if copies != Copies::None && !is_busy {
+        if is_busy {
+            // Its earlier trains would wait behind other peers', and this one behind them.
+            while let Some(at) = self.delayed.iter().position(|it| it.1 == id)
+                && let Some((.., earlier)) = self.delayed.remove(at)
+            {
+                self.relay(id, Body::Datagrams(earlier), now);
+            }
+            self.relay(id, Body::Datagrams(train), now);
+        } else if copies != Copies::None {
             self.delayed.push_back((now + HEAD_START, id, train));
         } else if self.delayed.iter().any(|(_, other, _)| *other == id) {
             self.delayed.push_back((now, id, train));
