@@ -8,9 +8,9 @@ mod locked;
 mod native;
 
 #[cfg(feature = "portable")]
-pub(crate) use self::locked::{and, exchange, or};
+pub(crate) use self::locked::{and, exchange, or, overwrite};
 #[cfg(not(feature = "portable"))]
-pub(crate) use self::native::{and, exchange, or};
+pub(crate) use self::native::{and, exchange, or, overwrite};
 
 /// Adds to a word of map memory.
 ///

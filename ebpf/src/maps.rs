@@ -359,8 +359,15 @@ impl Entry {
     /// Makes the entry another flow's. Cheaper than an insert, which takes a new element even where there is one.
     #[inline(always)]
     pub(crate) fn replace(&self, flow: &Flow) {
+        self.replace_by(|| *flow);
+    }
+
+    /// The same with a value that is made in place, because stack is scarce.
+    #[inline(always)]
+    fn replace_by(&self, flow: impl FnOnce() -> Flow) {
         // SAFETY: as for `flow`; whoever reads it meanwhile reads of both, see the module's text.
-        unsafe { self.flow.as_ptr().write(*flow) }
+        let store = || unsafe { self.flow.as_ptr().write(flow()) };
+        atomic::overwrite(self.flags_word(), store);
     }
 
     /// Notes that the flow is used; true when that was more than a second ago.

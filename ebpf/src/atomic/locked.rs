@@ -89,3 +89,11 @@ pub(crate) unsafe fn exchange(word: *mut u64, old: u64, new: u64) -> bool {
     locked(lock, || ());
     was
 }
+
+/// Runs plain stores over a word. Between another CPU's read and its addition, they would corrupt it.
+#[inline(always)]
+pub(crate) fn overwrite(word: *mut u64, store: impl FnOnce()) {
+    if let Some(lock) = lock_of(word) {
+        locked(lock, store);
+    }
+}

@@ -37,3 +37,9 @@ pub(crate) unsafe fn exchange(word: *mut u64, old: u64, new: u64) -> bool {
     };
     was
 }
+
+/// Runs plain stores over a word that other CPUs may change meanwhile.
+#[inline(always)]
+pub(crate) fn overwrite(_word: *mut u64, store: impl FnOnce()) {
+    store();
+}

@@ -32,7 +32,7 @@ impl LockedEntry {
     /// Makes it another flow's, and unlocks it.
     #[inline(always)]
     pub(crate) fn replace(self, flow: &Flow) {
-        self.0.replace(&Flow {
+        self.0.replace_by(|| Flow {
             flags: flow.flags | LOCKED,
             ..*flow
         });

@@ -208,8 +208,13 @@ impl LockedCell {
             let connection = self.place.0.as_ptr();
             // A copy that may overlap would compile to a byte loop.
             (&raw mut (*connection).key).copy_from_nonoverlapping(key, 1);
-            (&raw mut (*connection).reverse).write(*reverse);
-            (&raw mut (*connection).forward).write(*reverse);
+            for flow in [
+                &raw mut (*connection).reverse,
+                &raw mut (*connection).forward,
+            ] {
+                let (flow, other) = (NonNull::new_unchecked(flow), None);
+                Entry { flow, other }.replace(reverse);
+            }
             (&raw mut (*connection).forward.addr).write(*addr);
             (&raw mut (*connection).forward.port_be).write(port_be);
         }

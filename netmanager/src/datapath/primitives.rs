@@ -111,11 +111,14 @@ impl Exchanger {
             data_in: Some(&bytes_of::<_, { size_of::<Exchange>() }>(request)),
             ..TestRunOptions::default()
         });
-        // The next sweep tries again.
-        let result = result.inspect_err(|it| {
-            tracing::debug!(error = chain(it), "failed to run {PROGRAM}");
-        });
-        result.is_ok_and(|it| it.return_value == 1)
+        match result {
+            Ok(result) => result.return_value == 1,
+            // Linux 5.10 reports a pending signal after the program has run.
+            Err(error) => {
+                tracing::debug!(error = chain(&error), "failed to run {PROGRAM}");
+                word.load(Ordering::Acquire) == request.new
+            }
+        }
     }
 }
 

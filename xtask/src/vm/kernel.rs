@@ -48,7 +48,7 @@ impl Series {
     /// The suite whose metapackage is of this series.
     const fn suite(self) -> &'static str {
         match self {
-            Self::V5_10 => "bullseye-security",
+            Self::V5_10 => "bullseye",
             Self::V6_1 => "bookworm",
             Self::V6_12 => "bookworm-backports",
         }
