@@ -105,18 +105,18 @@ END
 
 fetch_in_lab() { weft lab exec near-1 -- curl -fsS --max-time 20 "http://$1/" | grep 'from a container'; }
 
-# Applies the lab's goal with these further VIPs.
+# Applies a goal with this name and VIP.
 apply_in_lab() {
     weft apply -f - << END
 apiVersion: weft.dev/v1alpha1
 kind: MeshApplication
-metadata: { name: pair }
+metadata: { name: $1 }
 spec:
   services:
     - name: web
       image: web:1
       ports: [{ name: http, port: 80 }]
-      vips: [{ policy: balanced, address: $VIP }, $1]
+      vips: [{ policy: balanced, address: $2 }]
       requests: { memory: 64Mi, ephemeralStorage: 100Mi }
       constraints: { cluster: far }
   grants: [{ toHostsOf: near }]
@@ -131,21 +131,21 @@ a_lab_serves_a_container_across_two_nodes() {
     echo 'clusters: [{ name: near }, { name: far }]' > pair.yaml
     weft lab up -f pair.yaml --lease 5m
     weft image load image.tar
-    eventually apply_in_lab ''
+    eventually apply_in_lab first $VIP
     eventually fetch_in_lab $VIP
 }
 
 no_call_fails_while_both_netmanagers_restart() {
+    trap 'touch restarted' EXIT
     while [ ! -e restarted ]; do
         fetch_in_lab $VIP || echo failed
-        sleep 0.5
     done > calls &
-    weft lab kill near-1 far-1 --only=--node
-    fetch_in_lab $VIP
+    weft lab kill near-1 far-1 --only=--node | grep 'killed 2'
+    for _ in 1 2 3; do fetch_in_lab $VIP; done
     weft lab start near-1 far-1
-    # Only a NetManager that runs can add an address.
-    eventually apply_in_lab '{ policy: closest, address: 10.25.0.80 }'
-    eventually fetch_in_lab 10.25.0.80
+    # This takes both NetManagers.
+    eventually apply_in_lab second 10.24.0.81
+    eventually fetch_in_lab 10.24.0.81
     touch restarted
     wait
     echo "$(grep -c container calls) calls were answered" >&3
