@@ -431,6 +431,7 @@ impl Bench {
         if !vip.tunnels.is_empty() {
             compare(vip_and_go, &[Metric::CpuPerGb])?;
         }
+        let name = vip.name;
         drop((plain, vip, go, older));
         if !self.metrics(&[Metric::Throughput]).is_empty() {
             let relayed = tunnel::relayed::vip(&self.binaries)?;
@@ -439,7 +440,12 @@ impl Bench {
         if !self.metrics(&[Metric::Flows]).is_empty() {
             let peers = if self.smoke { 1 } else { tunnel::star::PEERS };
             let programs = (self.binaries.as_path(), wireguard_go);
-            tunnel::star::measure(programs, peers, self.rounds_of(4 * LOAD), &mut figures)?;
+            tunnel::star::measure(
+                programs,
+                (name, peers),
+                self.rounds_of(4 * LOAD),
+                &mut figures,
+            )?;
         }
         if self.metric.is_empty() {
             tunnel::idle::measure(&self.binaries, wireguard_go, self.rounds, &mut figures)?;

@@ -5,7 +5,7 @@ use std::{fmt::Debug, net::IpAddr, path::Path, slice, time::Duration};
 use anyhow::Result;
 use weft_tests::{Netns, topology, wait_for};
 
-use super::{PATIENCE, VIP_KERNEL, VIP_USERSPACE, WIREGUARD_GO, join_by_wireguard_go, route};
+use super::{PATIENCE, WIREGUARD_GO, join_by_wireguard_go, route};
 use crate::{
     case::{pod, pod_addresses},
     figures::Figures,
@@ -26,14 +26,14 @@ struct Star {
     addresses: Vec<IpAddr>,
 }
 
-/// Adds [`Metric::Flows`] of both.
+/// Adds [`Metric::Flows`] of both. `name` is that of the case with a VIP.
 pub(crate) fn measure(
     (binaries, wireguard_go): (&Path, Option<&Path>),
-    peers: u8,
+    (name, peers): (&'static str, u8),
     rounds: Rounds,
     figures: &mut Figures,
 ) -> Result<()> {
-    let mut stars = vec![Star::vip(binaries, peers)?];
+    let mut stars = vec![Star::vip(binaries, (name, peers))?];
     if let Some(program) = wireguard_go {
         stars.push(Star::wireguard_go(program, peers)?);
     }
@@ -51,7 +51,7 @@ pub(crate) fn measure(
 }
 
 impl Star {
-    fn vip(binaries: &Path, peers: u8) -> Result<Self> {
+    fn vip(binaries: &Path, (name, peers): (&'static str, u8)) -> Result<Self> {
         let (hub, nodes, pods) = bridged("star-vip", peers)?;
         let start = |(netns, number)| Machine::start(netns, number, binaries, &[]);
         let machines = nodes.into_iter().zip(1..).map(start);
@@ -67,10 +67,7 @@ impl Star {
         }
         caller.follow(&backends, &known);
         Ok(Self {
-            name: caller
-                .node
-                .tunnel_pid()
-                .map_or(VIP_KERNEL, |_| VIP_USERSPACE),
+            name,
             _fixtures: Box::new((machines, hub)),
             pods,
             addresses: mesh::vips(),
