@@ -84,8 +84,8 @@ spec:
             # SELinux denies the default type the host's files, bpffs among them. Nodes without SELinux ignore this.
             seLinuxOptions: { type: spc_t }
             # Never SYS_ADMIN. NET_RAW: clients of a backend that died are told so. DAC_OVERRIDE: Kubespray gives the CNI
-            # folders to another user. SYS_RESOURCE: Linux 5.10 counts eBPF maps as locked memory.
-            capabilities: { drop: [ALL], add: [NET_ADMIN, BPF, PERFMON, NET_RAW, DAC_OVERRIDE, SYS_RESOURCE] }
+            # folders to another user.
+            capabilities: { drop: [ALL], add: [NET_ADMIN, BPF, PERFMON, NET_RAW, DAC_OVERRIDE] }
           volumeMounts:
             - { name: token, mountPath: /var/run/secrets/weft, readOnly: true }
             - { name: authority, mountPath: /etc/weft, readOnly: true }
