@@ -51,9 +51,9 @@ fn every_call_chain_fits_the_stack_of_linux_6_1() {
 }
 
 fn check(primitives: Primitives) {
-    let mut object = Object::parse(primitives.object()).unwrap();
+    let mut object = Object::parse(primitives.object()).expect("an ELF object");
     let sections = object.functions.keys().map(|it| it.0).collect();
-    object.relocate_calls(&sections).unwrap();
+    object.relocate_calls(&sections).expect("its calls resolve");
     let mut most = 0;
     for (name, program) in &object.programs {
         let code = &object.functions[&program.function_key()].instructions;

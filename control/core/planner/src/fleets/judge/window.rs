@@ -188,9 +188,11 @@ impl Window {
         }
     }
 
-    /// The present sample's share of failures, less that before the wave.
+    /// The present sample's share of failures, less that before the wave, or else that in the wave so far.
     pub(super) fn rise(&self) -> Option<f64> {
-        let before = self.before.level(Metric::Failures)?.value;
+        let earlier = [self.before, self.after.plus(self.last, -1.0)];
+        let before = earlier.iter().find_map(|it| it.level(Metric::Failures))?;
+        let before = before.value;
         (self.last.calls > 0.0).then(|| self.last.failures / self.last.calls - before)
     }
 
