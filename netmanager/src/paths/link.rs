@@ -22,11 +22,10 @@ const STALL_TIMEOUT: Duration = Duration::from_millis(1_100);
 const TRIAL: Duration = Duration::from_millis(2_500);
 /// Bytes that a trial copies to each candidate.
 const TRIAL_BYTES: usize = 2 << 20;
-/// A link is busy if it has passed [`BUSY_BYTES`] to the shim in this period or the last. A train counts as at least
-/// [`TRAIN_BYTES`], so that a stream's acknowledgements do too: 4 Mbit/s, or 250 packets a second.
-const BUSY_PERIOD: Duration = Duration::from_millis(250);
-const BUSY_BYTES: usize = 128 << 10;
-const TRAIN_BYTES: usize = 2 << 10;
+/// A copied datagram goes to the relay this much later, so a direct path wins unless it is slower by more.
+const HEAD_START: Duration = Duration::from_millis(20);
+/// Least time between head starts. One datagram that wins is enough, and delaying all would stall a stream.
+const HEAD_START_INTERVAL: Duration = Duration::from_millis(500);
 /// Back-off between trials. It grows past the 30 s for which a NAT keeps the mapping of an unanswered datagram.
 const MIN_BACKOFF: Duration = Duration::from_secs(1);
 const MAX_BACKOFF: Duration = Duration::from_secs(120);
@@ -110,8 +109,8 @@ pub(super) struct Link {
     is_doubtful: bool,
     trial_ends: Duration,
     trial_bytes: usize,
-    /// The number of the present [`BUSY_PERIOD`], and the bytes of the last one and of this.
-    load: (u128, [usize; 2]),
+    /// The end of the last [`HEAD_START`].
+    head_start_ends: Option<Duration>,
     next_trial: Duration,
     backoff: Duration,
     handshake: Option<Handshake>,
@@ -272,16 +271,13 @@ impl Link {
         }
     }
 
-    /// Counts a train that reached the shim. True if delaying it would stall a stream.
-    pub(super) fn note_load(&mut self, bytes: usize, now: Duration) -> bool {
-        let period = now.as_millis() / BUSY_PERIOD.as_millis();
-        let [last, this] = match (period.saturating_sub(self.load.0), self.load.1) {
-            (0, both) => both,
-            (1, [_, last]) => [last, 0],
-            _ => [0, 0],
-        };
-        self.load = (period, [last, this + bytes.max(TRAIN_BYTES)]);
-        last.max(this) >= BUSY_BYTES
+    /// The time until which the relay must wait for a train; `None` if it need not. Trains keep their order.
+    pub(super) fn relay_at(&mut self, copies: Copies, now: Duration) -> Option<Duration> {
+        let last = self.head_start_ends;
+        if copies != Copies::None && last.is_none_or(|it| now >= it + HEAD_START_INTERVAL) {
+            self.head_start_ends = Some(now + HEAD_START);
+        }
+        self.head_start_ends.filter(|it| now < *it)
     }
 
     /// The peer has begun or joined a trial. Returns false if one began here too recently to count as another.

@@ -35,9 +35,6 @@ mod surveys;
 
 /// The longest sleep between checks of the relays' timers, while relays are needed.
 const TICK: Duration = Duration::from_millis(200);
-/// A copied datagram goes to the relay this much later, so a direct path wins unless it is slower by more. A busy link
-/// gives none, since that would stall its streams for the length of each trial.
-const HEAD_START: Duration = Duration::from_millis(20);
 /// Addresses learnt from peers that count as candidates. Behind a NAT with random ports each peer sees another.
 const MAX_SEEN: usize = 3;
 /// Opens or refreshes a NAT mapping. WireGuard drops it.
@@ -65,7 +62,7 @@ struct Manager {
     candidates: BTreeMap<u16, Vec<SocketAddr>>,
     /// Initiations to peers that no poll has shown yet.
     early: BTreeMap<LinkId, Train>,
-    /// Datagrams that wait out their copies' head start, in order.
+    /// Datagrams that wait out their copies' head start, by its end.
     delayed: VecDeque<(Duration, LinkId, Train)>,
     devices: watch::Sender<Vec<DeviceConfig>>,
     next_tick: Duration,
@@ -236,7 +233,6 @@ impl Manager {
         let Some(peer) = self.peers.get_mut(&id) else {
             return;
         };
-        let is_busy = peer.link.note_load(train.bytes().len(), now);
         let copies = peer.link.copies(train.bytes().len(), relay, now);
         if copies == Copies::NewTrial && self.relay(id, Body::Offer(self.own_candidates(id)), now) {
             tracing::debug!(
@@ -261,19 +257,18 @@ impl Manager {
         if relay == Relay::Absent {
             return;
         }
-        if is_busy {
-            // Its earlier trains would wait behind other peers', and this one behind them.
-            while let Some(at) = self.delayed.iter().position(|it| it.1 == id)
-                && let Some((.., earlier)) = self.delayed.remove(at)
-            {
-                self.relay(id, Body::Datagrams(earlier), now);
-            }
-            self.relay(id, Body::Datagrams(train), now);
-        } else if copies != Copies::None {
-            self.delayed.push_back((now + HEAD_START, id, train));
-        } else if self.delayed.iter().any(|(_, other, _)| *other == id) {
-            self.delayed.push_back((now, id, train));
+        self.relay_delayed(now);
+        let peer = self.peers.get_mut(&id);
+        if let Some(due) = peer.and_then(|it| it.link.relay_at(copies, now)) {
+            let at = self.delayed.partition_point(|it| it.0 <= due);
+            self.delayed.insert(at, (due, id, train));
         } else {
+            self.relay(id, Body::Datagrams(train), now);
+        }
+    }
+
+    fn relay_delayed(&mut self, now: Duration) {
+        while let Some((_, id, train)) = self.delayed.pop_front_if(|(due, ..)| *due <= now) {
             self.relay(id, Body::Datagrams(train), now);
         }
     }
@@ -441,9 +436,7 @@ impl Manager {
     }
 
     fn tick(&mut self, now: Duration) {
-        while let Some((_, id, train)) = self.delayed.pop_front_if(|(due, ..)| *due <= now) {
-            self.relay(id, Body::Datagrams(train), now);
-        }
+        self.relay_delayed(now);
         self.run_surveys(now);
         if now < self.next_tick {
             return;

@@ -187,13 +187,14 @@ fn an_initiation_is_repeated_until_the_device_sends_something_else() {
 }
 
 #[test]
-fn a_stream_and_its_acknowledgements_are_busy_and_calls_are_not() {
-    for (bytes, interval_ms, is_busy) in [(96, 1, true), (65_000, 50, true), (1_400, 10, false)] {
+fn a_trial_delays_every_probe_and_little_of_a_stream() {
+    let delays = |copies, interval_ms| {
         let mut link = Link::new(1, 2);
-        for now in (0..3_000).step_by(interval_ms) {
-            let found = link.note_load(bytes, ms(now));
-            assert!(now < 250 || found == is_busy, "{bytes} bytes at {now} ms");
-        }
-        assert!(!link.note_load(bytes, ms(3_500)), "after a pause");
-    }
+        let times = (0..2_500).step_by(interval_ms).map(ms);
+        Vec::from_iter(times.filter_map(|now| Some(link.relay_at(copies, now)? - now)))
+    };
+    assert_eq!(delays(Copies::Trial, 900), [HEAD_START; 3]);
+    let stream = delays(Copies::Trial, 1);
+    assert_eq!((stream.len(), stream[0], stream[19]), (100, ms(20), ms(1)));
+    assert!(delays(Copies::None, 1).is_empty());
 }
