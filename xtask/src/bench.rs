@@ -72,7 +72,7 @@ pub(crate) enum Bench {
     Balance,
     /// Nanoseconds per packet of each program, IPv6 against IPv4; small datagrams against the direct route.
     Datapath,
-    /// A VIP on another node against wireguard-go and against the same tunnel without the programs; a relayed VIP; idle peers.
+    /// A VIP on another node against wireguard-go and against the same tunnel without the programs; a relayed VIP; a published port against HAProxy; idle peers.
     Tunnel,
     /// 10,000 services with 100,000 backends: load, one change, bytes, nanoseconds per packet.
     Table,
@@ -156,6 +156,7 @@ pub(crate) fn run(args: &BenchArgs) -> Result<()> {
             ("--endpoints", args.endpoints),
         ]),
         Bench::Tunnel => {
+            host::check(host::Needs::HAPROXY)?;
             let mut own = vec!["--wireguard-go".into(), wireguard_go()?.into()];
             own.extend(older(args, "weft-netmanager")?);
             own

@@ -16,7 +16,6 @@ use std::{
 
 use anyhow::{Context, Result};
 use clap::Args;
-use rustix::process::{Resource, getrlimit, setrlimit};
 use weft_tests::{Netns, mesh::Attachment, topology};
 
 pub(crate) use self::scenario::Scenario;
@@ -33,7 +32,7 @@ use crate::{
     rounds::Rounds,
 };
 
-mod haproxy;
+pub(crate) mod haproxy;
 mod scenario;
 
 pub(crate) const HAPROXY: &str = "haproxy leastconn";
@@ -67,10 +66,6 @@ impl Balance {
         rounds: Rounds,
         figures: &mut Figures,
     ) -> Result<()> {
-        // The waiting calls of a batch can exceed the usual 1,024 descriptors.
-        let mut limit = getrlimit(Resource::Nofile);
-        limit.current = limit.maximum;
-        setrlimit(Resource::Nofile, limit).context("failed to raise the limit of open files")?;
         let mut scenarios = Scenario::ALL.to_vec();
         if self.only.is_empty() || self.with_cpu {
             added_cpu(binaries, &self.haproxy, rounds, figures)?;

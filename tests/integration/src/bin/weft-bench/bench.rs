@@ -6,8 +6,9 @@ use std::{
     time::Duration,
 };
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use clap::{Parser, Subcommand};
+use rustix::process::{Resource, getrlimit, setrlimit};
 use weft_testkit::steal::CpuTime;
 
 use crate::{
@@ -25,7 +26,8 @@ use crate::{
     rounds::{ProfiledCase, Rounds},
     soak::{self, Soak},
     statistics::{self, BpfStatsGuard, PROGRAMS},
-    table, tunnel,
+    table,
+    tunnel::{self, published},
 };
 
 /// Minimum number of rounds for a meaningful confidence interval.
@@ -98,6 +100,9 @@ enum Name {
         /// The folder with an older version's `weft-netmanager`, to compare with too.
         #[arg(long, value_name = "DIR")]
         older: Option<PathBuf>,
+        /// The program to compare a published port with.
+        #[arg(long, value_name = "FILE", default_value = "haproxy")]
+        haproxy: PathBuf,
     },
     /// 10,000 services with 100,000 backends: load time and memory.
     Table,
@@ -160,6 +165,10 @@ impl Bench {
             ensure!(!self.gate, "--smoke has no gates: leave out --gate");
             self.rounds = 1;
         }
+        // Some loads exceed the usual 1,024 descriptors.
+        let mut limit = getrlimit(Resource::Nofile);
+        limit.current = limit.maximum;
+        setrlimit(Resource::Nofile, limit).context("failed to raise the limit of open files")?;
         let (load, time) = (load_average(), CpuTime::now()?);
         let keeps_awake = self.name.is_pinned() && !self.smoke;
         let _awake = keeps_awake.then(IdleLoops::keep).transpose()?;
@@ -170,7 +179,8 @@ impl Bench {
             Name::Tunnel {
                 wireguard_go,
                 older,
-            } => self.tunnel(wireguard_go.as_deref(), older.as_deref())?,
+                haproxy,
+            } => self.tunnel(wireguard_go.as_deref(), older.as_deref(), haproxy)?,
             Name::Table => self.table()?,
             Name::Control(control) => self.control(control)?,
             Name::Agents(agents) => self.agents(agents)?,
@@ -386,7 +396,12 @@ impl Bench {
         })
     }
 
-    fn tunnel(&self, wireguard_go: Option<&Path>, older: Option<&Path>) -> Result<BenchResult> {
+    fn tunnel(
+        &self,
+        wireguard_go: Option<&Path>,
+        older: Option<&Path>,
+        haproxy: &Path,
+    ) -> Result<BenchResult> {
         ensure!(
             self.smoke || wireguard_go.is_some(),
             "name the program to compare with: --wireguard-go FILE"
@@ -437,6 +452,11 @@ impl Bench {
             let relayed = tunnel::relayed::vip(&self.binaries)?;
             compare(&[&relayed], &[Metric::Throughput])?;
         }
+        if !self.metrics(&published::METRICS).is_empty() {
+            let port = published::port(&self.binaries)?;
+            let proxy = published::haproxy(&self.binaries, haproxy)?;
+            compare(&[&port, &proxy], &published::METRICS)?;
+        }
         if !self.metrics(&[Metric::Flows]).is_empty() {
             let peers = if self.smoke { 1 } else { tunnel::star::PEERS };
             let programs = (self.binaries.as_path(), wireguard_go);
@@ -456,6 +476,7 @@ impl Bench {
                 case: match series.case {
                     // Its rounds are not interleaved with the others'.
                     tunnel::VIP_RELAYED => "",
+                    published::PORT | published::HAPROXY => published::HAPROXY,
                     _ if !PLAIN_ONLY.map(Metric::name).contains(&series.metric) => {
                         tunnel::WIREGUARD_GO
                     }

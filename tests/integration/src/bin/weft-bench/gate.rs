@@ -13,7 +13,8 @@ use crate::{
     case, control,
     figures::{Figures, Interval, Series},
     load::{Family, Metric},
-    loss, soak, statistics, table, tunnel,
+    loss, soak, statistics, table,
+    tunnel::{self, published},
 };
 
 #[derive(Clone, Copy, Debug)]
@@ -185,6 +186,12 @@ pub(crate) const TUNNEL: &[Gate] = &[
     by_wireguard_go(Metric::Trains, Bound::RatioAtLeast(2.0)),
     by_wireguard_go(Metric::Connections, Bound::RatioAtLeast(2.0)),
     by_wireguard_go(Metric::Flows, Bound::RatioAtLeast(2.0)),
+    Gate {
+        case: Some(published::PORT),
+        metric: None,
+        against: GateBaseline::Case(published::HAPROXY),
+        bound: Bound::RatioAtLeast(1.0),
+    },
     Gate {
         case: Some(tunnel::VIP_RELAYED),
         metric: Some(Metric::Throughput.name()),

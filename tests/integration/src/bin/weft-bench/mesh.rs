@@ -24,7 +24,7 @@ use crate::{
 
 mod services;
 
-pub(crate) use services::{caller, identity, service, vips};
+pub(crate) use services::{SERVICE, caller, identity, service, vips};
 
 /// Timeout for the first connection to a VIP.
 const PATIENCE: Duration = Duration::from_secs(20);
@@ -87,6 +87,17 @@ impl Machine {
         self.revision += 1;
         let table = table(self.node.number, self.revision, peers.to_vec(), services);
         self.node.write_table(&table);
+    }
+
+    /// Lets the hosts' processes call every service.
+    pub(crate) fn grant_to_hosts(&mut self) -> Result<()> {
+        let table = self.node.read_table("table.json");
+        let mut table = table.context("there is no table")?;
+        for callers in table.services.iter_mut().flat_map(|it| &mut it.callers) {
+            callers.hosts = true;
+        }
+        self.declare(table.services, &table.peers);
+        Ok(())
     }
 
     /// Takes the first backend of a service out of the table.

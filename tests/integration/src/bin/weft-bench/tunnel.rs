@@ -35,6 +35,7 @@ use crate::{
 
 pub(crate) mod idle;
 mod process;
+pub(crate) mod published;
 pub(crate) mod relayed;
 pub(crate) mod star;
 

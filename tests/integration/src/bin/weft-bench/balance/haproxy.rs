@@ -1,8 +1,8 @@
-//! HAProxy on the node of a [direct route](crate::case::Case::direct).
+//! HAProxy on a node.
 
 use std::{
     io::Write,
-    net::Ipv4Addr,
+    net::{IpAddr, Ipv4Addr},
     path::Path,
     process::{Command, Stdio},
     time::Duration,
@@ -17,7 +17,7 @@ use super::Scenario;
 use crate::load::CPUS;
 
 /// The pods' gateway, and the pod of the servers.
-pub(super) const NODE: Ipv4Addr = Ipv4Addr::new(169, 254, 1, 1);
+pub(crate) const NODE: Ipv4Addr = Ipv4Addr::new(169, 254, 1, 1);
 pub(super) const SERVER: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 2);
 
 /// Passive checks require active ones. The server's timeout is below the client's, so that a hang counts as an error.
@@ -27,7 +27,8 @@ const HTTP_MODE: &str = " mode http\n option httpchk\n timeout server 1500ms\n t
 const TCP_MODE: &str = " mode tcp\n timeout server 5s\n \
     default-server check observe layer4 error-limit 3 on-error mark-down\n";
 
-pub(super) struct Haproxy {
+#[derive(Debug)]
+pub(crate) struct Haproxy {
     _process: Process,
     _configuration: NamedTempFile,
 }
@@ -56,15 +57,25 @@ impl Haproxy {
 
     /// Passes each port's bytes on in its cheapest mode, on the clients' CPU.
     pub(super) fn forwarding(program: &Path, node: &Netns, ports: &[u16]) -> Result<Self> {
+        let threads = format!(" nbthread 1\n cpu-map 1/1 {}\n", CPUS[0]);
+        Self::in_tcp_mode(program, node, &threads, (SERVER.into(), ports))
+    }
+
+    /// Passes the bytes of each port on to that port of `server`. `global` has lines of that section.
+    pub(crate) fn in_tcp_mode(
+        program: &Path,
+        node: &Netns,
+        global: &str,
+        (server, ports): (IpAddr, &[u16]),
+    ) -> Result<Self> {
         let head = format!(
-            "global\n maxconn 4000\n nbthread 1\n cpu-map 1/1 {}\ndefaults\n mode tcp\n balance leastconn\n \
-             timeout connect 5s\n timeout server 5s\n timeout client 5s\n",
-            CPUS[0]
+            "global\n maxconn 4000\n{global}defaults\n mode tcp\n balance leastconn\n \
+             timeout connect 5s\n timeout server 5s\n timeout client 5s\n"
         );
         node.sysctl("ipv4.tcp_tw_reuse", "1")?;
         let listeners = ports
             .iter()
-            .map(|&port| (port, format!(" server s {SERVER}:{port}\n")));
+            .map(|&port| (port, format!(" server s {server}:{port}\n")));
         Self::start(program, node, &head, &Vec::from_iter(listeners))
     }
 

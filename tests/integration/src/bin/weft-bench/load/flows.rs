@@ -12,7 +12,6 @@ use std::{
 };
 
 use anyhow::{Context, Result, bail};
-use rustix::process::{Resource, getrlimit, setrlimit};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::{TcpListener, TcpStream},
@@ -37,9 +36,6 @@ pub(crate) fn measure(
     (family, targets): (Family, &[IpAddr]),
     time: Duration,
 ) -> Result<f64> {
-    let mut limit = getrlimit(Resource::Nofile);
-    limit.current = limit.maximum;
-    setrlimit(Resource::Nofile, limit).context("failed to raise the limit of open files")?;
     let any = SocketAddr::new(family.any(), Metric::Flows.port());
     let bind = |pod: &Netns| pod.run(|| std::net::TcpListener::bind(any));
     let listeners = servers.iter().map(bind).collect::<io::Result<Vec<_>>>()?;

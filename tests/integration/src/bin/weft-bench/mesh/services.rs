@@ -8,7 +8,7 @@ use weft_tests::mesh::{self, Attachment};
 
 use crate::load::Metric;
 
-const SERVICE: &str = "bench/bench/server";
+pub(crate) const SERVICE: &str = "bench/bench/server";
 /// The client's service, which alone may call it.
 const CALLER: &str = "bench/bench/client";
 
