@@ -243,6 +243,19 @@ fn worse_calls_undo_the_first_wave_and_a_new_leader_without_earlier_calls_holds_
 }
 
 #[test]
+fn without_any_standard_the_sites_failures_count_together() {
+    for (percent, is_held) in [(12, true), (9, false)] {
+        let mut shops = Shops::new().with_calls((percent, 20));
+        shops.apply("2", "waves: [{ clusters: 100% }]").unwrap();
+        shops.run(2);
+        shops.waves = Waves::default();
+        shops.run(20);
+        assert_eq!(shops.fleet().stable == 1, is_held);
+        assert!(!is_held || shops.hold().contains("missing for a comparison"));
+    }
+}
+
+#[test]
 fn a_new_leader_undoes_a_wave_by_the_baselines_of_its_predecessor() {
     for calls in [(10, 20), (0, 60)] {
         let mut shops = Shops::new().with_calls(calls);

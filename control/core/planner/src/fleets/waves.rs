@@ -365,14 +365,20 @@ fn advance(
 
 /// A wave without sites is skipped, unless that would finish a revision that no site has tried.
 fn empty_wave(fleet: &FleetState, updated: &[&SiteView<'_>], old: &[&SiteView<'_>]) -> Verdict {
+    let is_ahead = |it: &&SiteView<'_>| it.revision > Some(fleet.newest());
     let is_usable = |it: &&SiteView<'_>| {
         !matches!(it.state, SiteState::Offline | SiteState::Blocked(_))
             && !fleet.pins.contains_key(it.cluster)
+            && !is_ahead(it)
     };
     if updated.is_empty() && old.is_empty() && fleet.pins.is_empty() {
         return Verdict::Unsure("no cluster matches spec.fleet.clusterSelector".to_owned());
     }
     if updated.is_empty() && !old.iter().any(is_usable) {
+        if old.iter().any(is_ahead) {
+            let reason = "its sites run a later revision that the leads have lost: apply the goal file of that one again";
+            return Verdict::Unsure(reason.to_owned());
+        }
         let blocked = old
             .iter()
             .filter(|it| matches!(it.state, SiteState::Blocked(_)));

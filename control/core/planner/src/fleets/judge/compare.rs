@@ -5,7 +5,7 @@
 
 use control_model::name::Name;
 
-use super::window::{Level, Metric, SIGNIFICANT, SUSPECT, TIME_SPREAD, Window};
+use super::window::{Level, Metric, SIGNIFICANT, SUSPECT, TIME_SPREAD, Tally, Window};
 
 /// The rise in the share of failed calls that counts: half of the five points that must be caught.
 const FAILURE_LIMIT: f64 = 0.025;
@@ -258,20 +258,23 @@ pub(super) fn compare<'a>(metric: Metric, wave: &Sites<'a>, others: &Sites<'_>) 
 
 /// With nothing to compare, only calls that plainly fail in most of a wave's sites speak against it.
 fn without_standard<'a>(metric: Metric, wave: &Sites<'a>) -> Comparison<'a> {
-    let fails = |it: Level| {
-        let chance = (PLAIN_FAILURES * (1.0 - PLAIN_FAILURES) / it.calls).sqrt();
-        metric == Metric::Failures && it.value > PLAIN_FAILURES + SIGNIFICANT * chance
-    };
+    let fails = |it: Level| metric == Metric::Failures && it.value > PLAIN_FAILURES;
     let failing = wave
         .iter()
         .filter(|it| it.1.after.level(metric).is_some_and(fails));
-    let worse = Vec::from_iter(failing.map(|it| it.0));
-    match 2 * worse.len() > wave.len() {
-        true => Comparison {
-            worse,
-            ..Finding::Unexplained.into()
-        },
-        false => Finding::Unknown.into(),
+    let worse = Vec::from_iter(failing.clone().map(|it| it.0));
+    let whole = Tally::sum(failing.map(|it| it.1.after)).level(metric);
+    let Some(whole) = whole.filter(|_| 2 * worse.len() > wave.len()) else {
+        return Finding::Unknown.into();
+    };
+    let chance = (PLAIN_FAILURES * (1.0 - PLAIN_FAILURES) / whole.calls).sqrt();
+    let finding = match whole.value > PLAIN_FAILURES + SIGNIFICANT * chance {
+        true => Finding::Unexplained,
+        false => Finding::Doubtful,
+    };
+    Comparison {
+        worse,
+        ..finding.into()
     }
 }
 
