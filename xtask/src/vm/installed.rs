@@ -28,7 +28,7 @@ pub(super) fn run(kernel: &Kernel, deb: &Path) -> Result<Tally> {
         ("CHECKS", [HARNESS, include_str!("installed.sh")].concat()),
     ];
     let root = root.as_path();
-    Machine { kernel, root }.run(Clock::Real, &variables, include_str!("systemd.sh"))
+    Machine { kernel, root }.run(Clock::Counted1Ns, &variables, include_str!("systemd.sh"))
 }
 
 /// The root in which the packet tests of a foreign `arch` run.

@@ -24,8 +24,6 @@ pub(super) const HARNESS: &str = include_str!("harness.sh");
 /// of a single processor, however slow or busy the host is.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Clock {
-    /// The host's, with two processors.
-    Real,
     /// 1 ns an instruction.
     Counted1Ns,
     /// 2 ns an instruction, which halves the cost of a second under load.
@@ -35,7 +33,6 @@ pub(super) enum Clock {
 impl Clock {
     const fn options(self) -> [&'static str; 4] {
         match self {
-            Self::Real => ["-accel", "tcg,thread=multi", "-smp", "2"],
             Self::Counted1Ns => ["-accel", "tcg", "-icount", "shift=0"],
             Self::Counted2Ns => ["-accel", "tcg", "-icount", "shift=1"],
         }
