@@ -89,6 +89,12 @@ impl Secret {
         self.superseded.get(&revision).unwrap_or(&self.value)
     }
 
+    /// The shared value in a member's template, in which the secret has this `name`.
+    pub(crate) fn shared_with(&self, template: &Template, name: &Name) -> Option<&Value> {
+        let revision = revision_in(template, name).filter(|_| self.kind.is_shared());
+        revision.map(|it| self.value_in_fleet(it))
+    }
+
     /// Numbers a new value, and sets aside those that the revisions in `kept` have. A value that returns gets its number back.
     fn supersede(&self, value: &Value, kept: &BTreeSet<u32>) -> (u32, BTreeMap<u32, Value>) {
         if *value == self.value {

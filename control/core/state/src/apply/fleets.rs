@@ -379,11 +379,10 @@ fn put_member(
 /// Gives a member's service its revision's digest. The first [credible] one to resolve the tag gives it to all sites.
 pub(super) fn share_image(kb: &mut KnowledgeBase, name: &ServiceName) {
     let member = (kb.applications.get(&name.app())).filter(|it| it.failed.is_none());
-    let Some((fleet_name, number)) =
-        member.and_then(|it| Some((it.spec.fleet_name()?, fleets::revision_of(it))))
-    else {
+    let Some((member, fleet_name)) = member.and_then(|it| Some((it, it.spec.fleet_name()?))) else {
         return;
     };
+    let number = fleets::revision_of(member);
     let (Some(fleet), Some(service)) = (kb.fleets.get(&fleet_name), kb.applications.service(name))
     else {
         return;
@@ -391,13 +390,23 @@ pub(super) fn share_image(kb: &mut KnowledgeBase, name: &ServiceName) {
     let Some(revision) = fleet.revisions.get(&number) else {
         return;
     };
+    // A member from a lost history may have this number, and another image.
+    let has_image = |member: &AppState| {
+        let [wanted, own] =
+            [&*revision.goal, &member.spec].map(|it| it.services.get(&name.service));
+        wanted.map(|it| &it.image) == own.map(|it| &it.image)
+    };
+    if !has_image(member) {
+        return;
+    }
     let (image, services) = match (revision.images.get(&name.service), &service.versions.image) {
         (Some(image), None) => (image.clone(), vec![name.clone()]),
         (None, Some(image)) => {
             let members = fleet.sites.keys();
             let members = members.filter_map(|it| fleets::member(kb, &fleet_name, it));
-            let same =
-                members.filter(|it| fleets::revision_of(it) == number && it.failed.is_none());
+            let same = members.filter(|it| {
+                fleets::revision_of(it) == number && it.failed.is_none() && has_image(it)
+            });
             let services = Vec::from_iter(same.map(|it| it.spec.name.service(&name.service)));
             let Some(image) = credible(kb, name, image, &services) else {
                 return;

@@ -1,7 +1,10 @@
 //! Nothing that a site runs changes, except through the waves or by a user's word.
 
 use control_model::{assignment::Want, secret::Value};
-use control_state::{access::History, assignment};
+use control_state::{
+    access::{History, SiteChange},
+    assignment,
+};
 
 use super::*;
 
@@ -118,6 +121,15 @@ fn a_replaced_value_reaches_all_sites_and_all_revisions_at_once() {
     let mut shops = Shops::with_secret();
     shops.set_secret("bad");
     shops.run(20);
+    // The instance in s3 has started before its site gets a value.
+    let own = |change| Command::ChangeSiteSecret {
+        namespace: name("default"),
+        name: name("pay"),
+        change,
+    };
+    let set = own(SiteChange::Set(name("s3"), Value::new(b"own")));
+    let delete = own(SiteChange::Delete(name("s3")));
+    shops.world.one(set).unwrap();
     let before = shops.epochs();
     let (namespace, name, value) = (name("default"), name("pay"), Value::new(b"urgent"));
     shops
@@ -130,6 +142,7 @@ fn a_replaced_value_reaches_all_sites_and_all_revisions_at_once() {
         .unwrap();
     shops.run(20);
     assert!(shops.epochs().iter().all(|it| before[it.0] != *it.1));
+    shops.world.one(delete).unwrap();
     shops.steer(FleetStep::Abort).unwrap();
     shops.run(20);
     assert_eq!(shops.having("urgent"), 4);

@@ -130,7 +130,8 @@ pub(in crate::apply) fn set_secret(
     Ok(applied)
 }
 
-/// Sets a secret for all revisions of all fleets, and restarts the members' services that had another value.
+/// Sets a secret for all revisions of all fleets, and restarts the members' services that had another value. That includes
+/// a site with its own value: an instance from before that was set still has the shared one.
 pub(in crate::apply) fn replace_secret(
     kb: &mut KnowledgeBase,
     (namespace, name): (&Name, &Name),
@@ -145,16 +146,10 @@ pub(in crate::apply) fn replace_secret(
             outdated.extend(services.filter_map(|service| {
                 let template = &kb.applications.service(&service)?.template;
                 let runtime = &template.runtime;
-                let had = kb
-                    .access
-                    .secrets()
-                    .of(&service, Some(site), template)
-                    .remove(name);
                 let secret = kb.access.secrets().get(namespace, name);
-                let is_shared = secret.is_none_or(|it| !it.sites.contains_key(site));
+                let had = secret.and_then(|it| it.shared_with(template, name));
                 let is_used = runtime.secrets.iter().any(|it| it.name == *name);
-                (had.as_ref() != Some(value) && is_shared && is_used && runtime.restart.is_always())
-                    .then_some(service)
+                (had != Some(value) && is_used && runtime.restart.is_always()).then_some(service)
             }));
         }
     }
