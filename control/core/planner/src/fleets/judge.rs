@@ -36,6 +36,9 @@ const MAX_SAMPLES: u32 = 120;
 const WORSE_SAMPLES: u32 = 4;
 /// The rise in the share of failed calls that marks an outage.
 const OUTAGE_RISE: f64 = 0.2;
+/// Samples after an outage that still show it in some sites and not in others: nodes average their calls, and report at
+/// different times.
+const OUTAGE_TAIL: u32 = 2;
 
 /// The calls that a member's service takes, or those that it makes to one callee.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -113,6 +116,11 @@ pub(super) struct CallJudge {
     /// The packets that a site's nodes refuse, because no goal allows the call.
     refusals: BySite,
     worse_samples: u32,
+    /// The samples that this leader has taken. Its first ones lack the sites that have yet to report to it.
+    #[serde(skip)]
+    own_samples: u32,
+    /// The calls that have had an outage in this wave, with the samples since.
+    outages: BTreeMap<Subject, u32>,
     /// The calls that have stopped in this wave, and in the earlier ones that a user has promoted nevertheless.
     stopped: BTreeSet<Subject>,
     accepted: BTreeSet<Subject>,
@@ -127,6 +135,10 @@ impl CallJudge {
     pub(super) fn age(&mut self) {
         self.all().for_each(|sites| sites.retain(|_, it| it.age()));
         self.windows.retain(|_, it| !it.is_empty());
+        self.own_samples = self.own_samples.saturating_add(1);
+        self.outages
+            .values_mut()
+            .for_each(|it| *it = it.saturating_add(1));
     }
 
     /// Takes all of a site's calls in one sample, and the thousandths of a packet per second that it has refused.
@@ -177,6 +189,7 @@ impl CallJudge {
     /// `number` counts from 0.
     pub(super) fn begin_wave(&mut self, number: u32) {
         self.worse_samples = 0;
+        self.outages.retain(|_, it| *it < OUTAGE_TAIL);
         self.accepted.append(&mut self.stopped);
         self.accepted.retain(|_| number > 0);
         self.all()
@@ -230,6 +243,11 @@ impl CallJudge {
         let own = reports.iter().filter(|it| {
             trial.changed.get(&it.subject.service) == Some(&it.subject.callee.is_none())
         });
+        let is_early = |it: &Report<'_>| {
+            let since_outage = self.outages.get(it.subject);
+            samples < WATCH_SAMPLES
+                || since_outage.is_some_and(|it| *it < OUTAGE_TAIL + WATCH_SAMPLES)
+        };
         let may_learn = |it: &Report<'_>| {
             let expected = it.after.calls * f64::from(MAX_SAMPLES) / f64::from(samples.max(1));
             // Calls whose errors cannot be read show only their times, which takes fewer.
@@ -238,16 +256,17 @@ impl CallJudge {
             } else {
                 ENOUGH_CALLS
             };
-            let is_open = it.after.calls < enough || samples < WATCH_SAMPLES;
+            let is_open = it.after.calls < enough || is_early(it);
             is_open && expected.max(it.before.calls) >= USEFUL_CALLS
         };
         // A leader without earlier figures needs some samples to call refusals a surge.
         let mut refusals = trial.wave.iter().filter_map(|it| self.refusals.get(*it));
         let is_open = own.clone().any(may_learn)
+            || self.own_samples < WATCH_SAMPLES
             || samples < WATCH_SAMPLES && refusals.any(|it| it.idle == 0)
             || reports.iter().any(|it| {
                 it.finding().max(it.volume.finding) >= Finding::Doubtful
-                    || samples < WATCH_SAMPLES && it.before.calls >= SITE_CALLS
+                    || is_early(it) && it.before.calls >= SITE_CALLS
             });
         let is_watching = match is_alarm {
             true => worse_samples < WORSE_SAMPLES,
@@ -276,7 +295,8 @@ impl CallJudge {
         assessment
     }
 
-    /// Leaves out the samples in which the wave and the other sites fail together, and returns a subject that has one.
+    /// Leaves out the samples in which the wave and the other sites fail together, and their tail. Returns a subject that
+    /// fails so now.
     fn retract_outages(&mut self, trial: &Trial<'_>) -> Option<Subject> {
         let mut found = None;
         for (subject, sites) in &mut self.windows {
@@ -290,6 +310,13 @@ impl CallJudge {
             });
             // A wave whose sites still start has no calls.
             if others == Some(true) && wave != Some(false) {
+                self.outages.insert(subject.clone(), 0);
+            }
+            if self
+                .outages
+                .get(subject)
+                .is_some_and(|it| *it <= OUTAGE_TAIL)
+            {
                 sites.values_mut().for_each(Window::retract);
             }
             if (wave, others) == (Some(true), Some(true)) {

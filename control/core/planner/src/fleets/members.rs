@@ -144,12 +144,21 @@ fn entrants<'a>(kb: &'a KnowledgeBase, fleet: &'a FleetState, now_ms: u64) -> BT
             _ => {}
         }
     }
+    // Sites that await a prune keep their places.
+    let leaving = fleets::departures(kb, fleet).unconfirmed;
+    let has_revision = |it: &&&Name| {
+        fleet
+            .sites
+            .get(**it)
+            .is_some_and(|it| it.revision == rollout.revision)
+    };
+    updated += leaving.iter().filter(has_revision).count();
     if rollout.hold.is_some() && updated > 0 {
         return BTreeSet::new();
     }
     // Another site stands in for absent pilots, or the next wave would get a revision that nobody has tried.
-    // Sites that await a prune may run the revision already, so none stands in for them.
-    let stand_ins = usize::from(fleets::departures(kb, fleet).unconfirmed.is_empty());
+    // The pilots may be among those that await a prune, and may come back.
+    let stand_ins = usize::from(leaving.is_empty());
     let open = quota(begun, all)
         .max(stand_ins)
         .saturating_sub(updated + entrants.len());

@@ -5,12 +5,12 @@
 
 use control_model::name::Name;
 
-use super::window::{Level, Metric, SIGNIFICANT, SUSPECT, TIME_SPREAD, Tally, Window};
+use super::window::{
+    Level, Metric, PLAIN_FAILURES, SIGNIFICANT, SUSPECT, TIME_SPREAD, Tally, Window,
+};
 
 /// The rise in the share of failed calls that counts: half of the five points that must be caught.
 const FAILURE_LIMIT: f64 = 0.025;
-/// The share of failed calls that holds a wave although there is nothing to compare it with.
-const PLAIN_FAILURES: f64 = 0.1;
 /// Calls count as slower from twice their time and this, below which a busy host makes the difference.
 const SLACK_US: f64 = 2_000.0;
 

@@ -14,6 +14,8 @@ pub(super) const SIGNIFICANT: f64 = 3.2;
 pub(super) const SUSPECT: f64 = 1.5;
 /// The standard deviation of a share of failures that no change of the load explains.
 const INCIDENT_SPREAD: f64 = 0.05;
+/// The share of failed calls that is too high although there is nothing to compare it with.
+pub(super) const PLAIN_FAILURES: f64 = 0.1;
 /// The fewest calls of one site that are compared.
 pub(super) const SITE_CALLS: f64 = 10.0;
 /// One burst of calls shows in up to two samples.
@@ -188,11 +190,12 @@ impl Window {
         }
     }
 
-    /// The present sample's share of failures, less that before the wave, or else that in the wave so far.
+    /// The present sample's share of failures, less that before the wave. Without earlier calls it is less that in the wave
+    /// so far, which may be an outage's already, and so counts for at most [`PLAIN_FAILURES`].
     pub(super) fn rise(&self) -> Option<f64> {
-        let earlier = [self.before, self.after.plus(self.last, -1.0)];
-        let before = earlier.iter().find_map(|it| it.level(Metric::Failures))?;
-        let before = before.value;
+        let [before, so_far] = [self.before, self.after.plus(self.last, -1.0)]
+            .map(|it| it.level(Metric::Failures).map(|it| it.value));
+        let before = before.unwrap_or(so_far.unwrap_or(1.0).min(PLAIN_FAILURES));
         (self.last.calls > 0.0).then(|| self.last.failures / self.last.calls - before)
     }
 

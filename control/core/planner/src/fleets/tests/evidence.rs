@@ -45,15 +45,31 @@ fn an_outage_that_has_just_ended_excuses_nothing_where_no_site_is_left_to_compar
 }
 
 #[test]
-fn a_wave_waits_for_the_end_of_an_outage() {
+fn a_wave_waits_for_the_end_of_an_outage_which_other_sites_may_report_later() {
     let mut shops = Shops::of(4).with_calls((60, 20));
     shops.calls.insert("1", (60, 20));
     shops.apply("2", PILOT_FIRST).unwrap();
     shops.run(30);
     assert_eq!(shops.updated(), ["s0"]);
-    shops.calls = [("1", (0, 20)), ("2", (8, 20))].into();
+    shops.calls.insert("2", (8, 20));
+    shops.run(1);
+    shops.calls.insert("1", (0, 20));
     shops.run(20);
     assert!(shops.fate(2).contains("worse in s0"), "{}", shops.fate(2));
+}
+
+#[test]
+fn a_leader_that_has_seen_only_an_outage_passes_no_wave() {
+    let mut shops = Shops::of(4).with_calls((100, 20));
+    shops.calls.insert("1", (100, 20));
+    shops.apply("2", PILOT_FIRST).unwrap();
+    shops.run(1);
+    shops.waves = Waves::default();
+    shops.run(30);
+    assert_eq!(shops.updated(), ["s0"]);
+    shops.calls = [("1", (0, 20)), ("2", (0, 20))].into();
+    shops.run(40);
+    assert_eq!(shops.fleet().stable, 2);
 }
 
 #[test]

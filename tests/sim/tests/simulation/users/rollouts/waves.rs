@@ -54,6 +54,8 @@ pub(crate) struct Record {
     replaced: Option<(usize, String)>,
     /// The values that any revision may have, since its own was deleted or lost.
     substitutes: BTreeSet<String>,
+    /// The values of a lost history, which the leads may learn from a site, each with the first revision that may get it.
+    relearned: BTreeMap<String, usize>,
     /// The deselected sites that have stopped since the last prune.
     departed: BTreeSet<usize>,
     rooms: BTreeMap<usize, Room>,
@@ -281,6 +283,17 @@ impl WaveOracle {
         self.record
             .substitutes
             .extend(self.record.intent.secret.clone());
+        self.record.relearned = lost.relearned;
+        let known = self.record.numbers.values().max().map_or(0, |it| it + 1);
+        let values = self.revisions[known..]
+            .iter()
+            .filter_map(|it| it.secret.clone());
+        for value in values.chain(lost.intent.secret.clone()) {
+            self.record
+                .relearned
+                .entry(value)
+                .or_insert(self.revisions.len());
+        }
         self.has_lost_history = true;
         if lost.replaced != self.record.replaced {
             // The restarts of a lost `--now` go on.
@@ -303,6 +316,19 @@ impl WaveOracle {
 
     /// Checks a step of the rollout against the user's words.
     pub(super) fn announce(&mut self, new: Announcement, now: u64) -> Checked {
+        // Leads that still learn from the clusters take a backup whole.
+        if let Some((.., Some(backup))) = &self.pending
+            && backup.announced == new
+            && (new.newest < self.announced().newest || new.stable > self.announced().stable)
+        {
+            let mut record = backup.clone();
+            record.intent = Intent {
+                spec: record.intent.spec,
+                is_paused: record.intent.is_paused,
+                ..self.record.intent.clone()
+            };
+            self.go_back(record);
+        }
         let old = self.record.announced.clone();
         if new.newest > old.newest {
             self.begin_revision(new.newest)?;
@@ -494,7 +520,9 @@ impl WaveOracle {
             );
             site.permits.extend(permits.into_iter().map(|it| (it, now)));
         }
-        let Some((revision, wave)) = announced.rollout.filter(|_| !intent.is_paused) else {
+        // A pause that has no answer yet may not have arrived.
+        let is_paused = intent.is_paused && self.pending.as_ref().is_none_or(|it| it.1.is_paused);
+        let Some((revision, wave)) = announced.rollout.filter(|_| !is_paused) else {
             return;
         };
         let (place, sites) = (numbers[&revision], 0..intent.sites.len());
@@ -520,15 +548,26 @@ impl WaveOracle {
                     .filter(|site| selector.is_some_and(|it| intent.sites[*site].matches(it))),
             );
         }
-        let has_left = |site: &usize| {
-            let own = &intent.sites[*site];
-            own.is_drained
-                || !intent.selects(*site)
-                || announced.pins.contains_key(&cluster_name(*site))
-                || own.value.is_none() && self.revisions[place].value.is_none()
-        };
-        room.free
-            .extend(room.entrants.keys().copied().filter(has_left));
+        let entrants = self.record.rooms[&place].entrants.keys().copied();
+        let gone = Vec::from_iter(entrants.filter(|it| self.has_left(*it, place)));
+        self.record
+            .rooms
+            .entry(place)
+            .or_default()
+            .free
+            .extend(gone);
+    }
+
+    /// True if a site leaves its place in a revision's waves to another.
+    fn has_left(&self, site: usize, place: usize) -> bool {
+        let Record {
+            intent, announced, ..
+        } = &self.record;
+        let own = &intent.sites[site];
+        own.is_drained
+            || !intent.selects(site)
+            || announced.pins.contains_key(&cluster_name(site))
+            || own.value.is_none() && self.revisions[place].value.is_none()
     }
 
     /// Ends the permits whose causes have ended. A fault may delay a site for any time.

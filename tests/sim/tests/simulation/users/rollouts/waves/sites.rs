@@ -2,6 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use control_state::fleets::Basis;
+
 use super::{Permit, Process, Record, WaveOracle};
 use crate::{
     host::cluster_name,
@@ -9,11 +11,15 @@ use crate::{
 };
 
 impl WaveOracle {
-    fn has_substitute(&self, process: &Process) -> bool {
-        process
-            .secret
-            .as_ref()
-            .is_some_and(|it| self.record.substitutes.contains(it))
+    fn has_substitute(&self, process: &Process, place: usize) -> bool {
+        let Record {
+            substitutes,
+            relearned,
+            ..
+        } = &self.record;
+        process.secret.as_ref().is_some_and(|it| {
+            substitutes.contains(it) || relearned.get(it).is_some_and(|first| place >= *first)
+        })
     }
 
     /// True if a revision gives the site this process, with any permitted value and secret.
@@ -28,7 +34,7 @@ impl WaveOracle {
         revision.describes(process, &self.digests)
             && fits(&process.value, Permit::Value, revision.value.as_ref())
             && (fits(&process.secret, Permit::Secret, self.secret_of(place))
-                || self.has_substitute(process))
+                || self.has_substitute(process, place))
     }
 
     /// True if a revision, with the site's present value and secret, has no use for this process.
@@ -79,10 +85,25 @@ impl WaveOracle {
         let Some(&place) = candidates.iter().find(has_room).filter(|_| !is_pinned) else {
             return false;
         };
-        let wave = self.record.announced.rollout.map_or(0, |it| it.1);
         if candidates.len() == 1 {
-            let room = self.record.rooms.entry(place).or_default();
-            room.entrants.entry(site).or_insert(wave);
+            let has_left = self.has_left(site, place);
+            let Record {
+                announced, rooms, ..
+            } = &mut self.record;
+            let (room, (number, wave)) = (
+                rooms.entry(place).or_default(),
+                announced.rollout.unwrap_or_default(),
+            );
+            // A wave that a user has promoted at once still has its orders on their way.
+            let last = wave
+                .checked_sub(1)
+                .and_then(|it| announced.verdicts.get(&(number, it)));
+            let is_late = last.is_some_and(|it| it.0 == Basis::User)
+                && (room.free.contains(&site) || room.entrants.len() < room.earlier_limit);
+            room.entrants
+                .entry(site)
+                .or_insert(wave - u32::from(is_late));
+            room.free.extend(has_left.then_some(site));
         }
         self.sites[site]
             .permits
@@ -263,7 +284,7 @@ impl WaveOracle {
                         == it.digest
                     && (it.value.is_none() || self.has_lost_history || it.value.as_ref() == value)
                     && (own.secret.is_some()
-                        || self.has_substitute(it)
+                        || self.has_substitute(it, place)
                         || it.secret.as_ref() == self.secret_of(place)
                         || !it.secret.as_ref().is_some_and(is_shared))
             };
