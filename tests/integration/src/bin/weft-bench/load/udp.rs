@@ -98,7 +98,8 @@ fn pour(
     Ok(start.elapsed())
 }
 
-/// Counts the bytes that arrive until the client is done.
+/// Counts the bytes that arrive until the client is done. Then it waits until the path's queues are empty, since their
+/// work would slow the next load down.
 fn count(socket: &UdpSocket, done: &AtomicBool, received: &AtomicUsize) -> Result<()> {
     let mut datagram = vec![0; 1 << 16];
     let mut count = 0;
@@ -113,5 +114,6 @@ fn count(socket: &UdpSocket, done: &AtomicBool, received: &AtomicUsize) -> Resul
             Err(error) => return Err(error).context("failed to receive"),
         }
     }
+    while socket.recv(&mut datagram).is_ok() {}
     Ok(())
 }
