@@ -29,6 +29,8 @@ const ENOUGH_CALLS: f64 = 400.0;
 /// A wave waits for more calls only if it will have this many in [`MAX_SAMPLES`].
 const USEFUL_CALLS: f64 = 100.0;
 const MIN_SAMPLES: u32 = 3;
+/// The first samples of a site that is ready may have calls of the previous revision.
+pub(super) const LAG_SAMPLES: u32 = 3;
 /// The least watch of a wave that has calls: 30 s.
 const WATCH_SAMPLES: u32 = 6;
 const MAX_SAMPLES: u32 = 120;
@@ -243,11 +245,6 @@ impl CallJudge {
         let own = reports.iter().filter(|it| {
             trial.changed.get(&it.subject.service) == Some(&it.subject.callee.is_none())
         });
-        let is_early = |it: &Report<'_>| {
-            let since_outage = self.outages.get(it.subject);
-            samples < WATCH_SAMPLES
-                || since_outage.is_some_and(|it| *it < OUTAGE_TAIL + WATCH_SAMPLES)
-        };
         let may_learn = |it: &Report<'_>| {
             let expected = it.after.calls * f64::from(MAX_SAMPLES) / f64::from(samples.max(1));
             // Calls whose errors cannot be read show only their times, which takes fewer.
@@ -256,17 +253,19 @@ impl CallJudge {
             } else {
                 ENOUGH_CALLS
             };
-            let is_open = it.after.calls < enough || is_early(it);
+            let is_open = it.after.calls < enough || samples < WATCH_SAMPLES;
             is_open && expected.max(it.before.calls) >= USEFUL_CALLS
         };
         // A leader without earlier figures needs some samples to call refusals a surge.
         let mut refusals = trial.wave.iter().filter_map(|it| self.refusals.get(*it));
         let is_open = own.clone().any(may_learn)
             || self.own_samples < WATCH_SAMPLES
-            || samples < WATCH_SAMPLES && refusals.any(|it| it.idle == 0)
+            || (self.outages.values()).any(|it| *it < OUTAGE_TAIL + WATCH_SAMPLES)
+            || samples < WATCH_SAMPLES && refusals.clone().any(|it| it.idle == 0)
+            || refusals.any(volume::has_just_begun)
             || reports.iter().any(|it| {
                 it.finding().max(it.volume.finding) >= Finding::Doubtful
-                    || is_early(it) && it.before.calls >= SITE_CALLS
+                    || samples < WATCH_SAMPLES && it.before.calls >= SITE_CALLS
             });
         let is_watching = match is_alarm {
             true => worse_samples < WORSE_SAMPLES,
@@ -329,10 +328,16 @@ impl CallJudge {
     /// The strongest finding against the wave, and true if it need not wait for more calls.
     fn trouble(&self, reports: &[Report<'_>], trial: &Trial<'_>) -> (Option<Assessment>, bool) {
         let none = Window::default();
+        // A site without customers shows nothing.
+        let has_calls = |site: &&&Name| {
+            let mut all = self.windows.values().chain([&self.refusals]);
+            all.any(|it| it.contains_key(**site))
+        };
         let [wave, others] = [&trial.wave, &trial.others].map(|sites| {
             Vec::from_iter(
                 sites
                     .iter()
+                    .filter(has_calls)
                     .map(|it| (*it, self.refusals.get(*it).unwrap_or(&none))),
             )
         });

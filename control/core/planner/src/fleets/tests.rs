@@ -31,7 +31,7 @@ struct Shops {
     waves: Waves,
     /// The percentage of calls that fail, and their time in milliseconds, by version. A site's own entry comes first.
     calls: BTreeMap<&'static str, (u64, u64)>,
-    /// The version under which calls are refused.
+    /// The version or the site in which calls are refused.
     refusing: &'static str,
 }
 
@@ -131,7 +131,7 @@ impl Shops {
             }
             let mut calls = Calls::default();
             for (cluster, version) in self.running("V") {
-                if version == self.refusing {
+                if [&version, &cluster].contains(&&self.refusing.to_owned()) {
                     calls.forbidden.insert(name(&cluster), 20_000);
                 }
                 let responses =

@@ -21,7 +21,7 @@ use serde::{Deserialize, Serialize};
 use super::{
     SiteState, SiteView,
     checks::{self, Control},
-    judge::{Assessment, CallJudge, Subject, Trial, Verdict},
+    judge::{Assessment, CallJudge, LAG_SAMPLES, Subject, Trial, Verdict},
     judged_sites, members,
 };
 use crate::measured::Calls;
@@ -55,6 +55,9 @@ struct WatchedSite {
     has_been_ready: bool,
     /// True if it is neither the stable one nor rolling out.
     is_abandoned: bool,
+    /// The next samples that may have calls of an untried revision from which it has gone back.
+    #[serde(default)]
+    tainted_samples: u32,
 }
 
 impl Waves {
@@ -174,21 +177,33 @@ impl Watch {
             let is_abandoned = |revision: Option<u64>| {
                 revision.is_some_and(|it| it != fleet.stable && it != fleet.target())
             };
-            if last.is_some_and(|it| is_abandoned(it.revision) && !it.is_abandoned) {
+            let has_gone_back = same.is_none()
+                && site.revision != wave.map(|it| it.0)
+                && last.is_some_and(|it| it.revision > Some(fleet.stable));
+            if last
+                .is_some_and(|it| !it.is_abandoned && (has_gone_back || is_abandoned(it.revision)))
+            {
                 self.judge.revert_site(site.cluster);
             }
             if same.is_none() {
                 self.judge.restart_site(site.cluster);
                 self.ready_samples *= u32::from(site.revision != Some(fleet.target()));
             }
-            let watched = WatchedSite {
+            let mut watched = WatchedSite {
                 revision: site.revision,
                 has_been_ready: same.is_some_and(|it| it.has_been_ready)
                     || matches!(site.state, SiteState::Ready | SiteState::Blocked(_)),
                 is_abandoned: is_abandoned(site.revision),
+                tainted_samples: match has_gone_back {
+                    true => LAG_SAMPLES,
+                    false => same.map_or(0, |it| it.tainted_samples),
+                },
             };
+            let counts = watched.has_been_ready && watched.tainted_samples == 0;
+            watched.tainted_samples =
+                (watched.tainted_samples).saturating_sub(watched.has_been_ready.into());
             self.sites.insert(site.cluster.clone(), watched);
-            if watched.has_been_ready && !watched.is_abandoned && site.state != SiteState::Offline {
+            if counts && !watched.is_abandoned && site.state != SiteState::Offline {
                 let own = calls_of(&member_name(&fleet.goal.name, site.cluster), calls);
                 let refused = calls.forbidden.get(site.cluster).copied().unwrap_or(0);
                 self.judge.record(site.cluster, &own, refused);
@@ -256,7 +271,11 @@ impl Watch {
             .copied()
             .partition(|it| it.wave == Some(rollout.wave));
         let readiness = await_readiness(fleet, &wave, &updated, now_ms);
-        self.ready_samples += u32::from(readiness == Ok(true));
+        self.ready_samples = match readiness {
+            Ok(is_ready) => self.ready_samples + u32::from(is_ready),
+            // Sites that have fallen silent had stopped reporting before that showed.
+            Err(_) => 0,
+        };
         // The sites of a wave that was promoted without a verdict may share the revision's fault.
         let is_promoted = |wave| {
             let verdict = fleet

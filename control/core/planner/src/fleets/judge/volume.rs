@@ -6,8 +6,7 @@ use super::{
     window::{SITE_CALLS, Window},
 };
 
-/// The first samples of a site that is ready may have calls of the previous revision.
-const LAG_SAMPLES: f64 = 3.0;
+const LAG_SAMPLES: f64 = super::LAG_SAMPLES as f64;
 /// Calls have stopped after three times their usual gap, and 20 s.
 const GAPS: f64 = 3.0;
 const STOP_SAMPLES: f64 = 4.0;
@@ -46,6 +45,11 @@ pub(super) fn stopped<'a>(wave: &Sites<'a>, others: &Sites<'a>) -> Comparison<'a
         None if most(&wave, may_have_stopped).is_some() => Finding::Doubtful.into(),
         None => Finding::Unknown.into(),
     }
+}
+
+/// True if a site refuses calls, and has reported that too briefly for [`refused`].
+pub(super) fn has_just_begun(refusals: &Window) -> bool {
+    refusals.idle == 0 && refusals.after.samples <= LAG_SAMPLES
 }
 
 /// Finds that most of the wave's sites refuse their own calls, unlike before and unlike the others.

@@ -73,6 +73,36 @@ fn a_leader_that_has_seen_only_an_outage_passes_no_wave() {
 }
 
 #[test]
+fn the_last_calls_of_an_aborted_revision_excuse_no_later_one() {
+    let mut shops = Shops::of(4);
+    shops.calls = [("1", (0, 5)), ("2", (0, 500)), ("3", (0, 20))].into();
+    shops.run(4);
+    shops.apply("2", PILOT_FIRST).unwrap();
+    shops.run(3);
+    shops.steer(FleetStep::Abort).unwrap();
+    shops.calls.insert("s0", (0, 500));
+    shops.run(3);
+    shops.calls.remove("s0");
+    shops.run(2);
+    shops.apply("3", PILOT_FIRST).unwrap();
+    shops.run(30);
+    assert!(
+        shops.fate(3).contains("(before 5.0 ms"),
+        "{}",
+        shops.fate(3)
+    );
+}
+
+#[test]
+fn refusals_in_the_only_site_with_customers_hold_the_wave() {
+    let mut shops = Shops::of(4);
+    shops.apply("2", "waves: [{ clusters: 100% }]").unwrap();
+    shops.refusing = "s0";
+    shops.run(30);
+    assert!(shops.hold().contains("refused in s0"), "{}", shops.hold());
+}
+
+#[test]
 fn a_site_that_has_always_failed_holds_nothing_and_proves_nothing() {
     for percent in [10, 100] {
         let mut shops = Shops::of(4);

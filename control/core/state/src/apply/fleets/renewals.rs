@@ -67,7 +67,7 @@ fn is_outlived(kb: &KnowledgeBase, namespace: &Name, name: &Name) -> bool {
         .flat_map(|it| it.1.values());
     secret.is_none_or(|it| !it.kind.is_shared())
         && bindings.any(|it| {
-            it.phase == Phase::Ready
+            matches!(it.phase, Phase::Starting | Phase::Ready | Phase::NotReady)
                 && !has_own(&it.cluster)
                 && it
                     .template
