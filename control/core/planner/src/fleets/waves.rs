@@ -276,16 +276,16 @@ impl Watch {
             // Sites that have fallen silent had stopped reporting before that showed.
             Err(_) => 0,
         };
-        // The sites of a wave that was promoted without a verdict may share the revision's fault.
-        let is_promoted = |wave| {
+        // The sites of a wave that was promoted, or whose calls showed nothing, may share the revision's fault.
+        let is_unproven = |wave| {
             let verdict = fleet
                 .target_revision()
                 .and_then(|it| it.verdicts.get(&wave));
-            verdict.is_some_and(|it| it.basis == Basis::User)
+            verdict.is_some_and(|it| matches!(it.basis, Basis::User | Basis::Readiness))
         };
         let proven = earlier
             .iter()
-            .filter(|it| !it.wave.is_some_and(is_promoted));
+            .filter(|it| !it.wave.is_some_and(is_unproven));
         let proven = Vec::from_iter(proven.copied());
         // The sites on the old revision are the first witness.
         let others = Some(serving(&old)).filter(|it| !it.is_empty());

@@ -319,7 +319,7 @@ impl WaveOracle {
         // Leads that still learn from the clusters take a backup whole.
         if let Some((.., Some(backup))) = &self.pending
             && backup.announced == new
-            && (new.newest < self.announced().newest || new.stable > self.announced().stable)
+            && (new.newest < self.announced().newest || new.stable != self.announced().stable)
         {
             let mut record = backup.clone();
             record.intent = Intent {

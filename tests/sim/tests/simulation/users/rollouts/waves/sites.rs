@@ -257,10 +257,10 @@ impl WaveOracle {
                 || value.is_none()
                 || intent.secret.is_none();
             let is_known = |place: &usize| self.record.numbers.values().any(|it| it == place);
-            let is_lost = site
-                .running
-                .iter()
-                .any(|it| !it.origins.iter().any(is_known));
+            // A site that has undone a lost revision still has it, and runs what it ran before.
+            let failed = site.past.iter().filter(|it| !it.is_good);
+            let is_lost =
+                (site.running.iter().chain(failed)).any(|it| !it.origins.iter().any(is_known));
             if cannot_start
                 || is_lost
                 || own.is_drained
