@@ -157,9 +157,12 @@ impl Control {
     }
 
     fn change(&self, levels: Levels) -> Option<Change> {
+        // Earlier calls that mostly failed may be an outage's, whose end only other sites could show.
+        let was_down =
+            self.metric == Metric::Failures && levels.before.is_some_and(|it| it.value > 0.5);
         let most = match self.worst {
             Some(_) if levels.had_incident => self.usual * USUAL_SPREAD,
-            None if levels.had_incident => levels.recovered * USUAL_SPREAD,
+            None if levels.had_incident || was_down => levels.recovered * USUAL_SPREAD,
             _ => f64::INFINITY,
         };
         let shifted = |it: Level| {

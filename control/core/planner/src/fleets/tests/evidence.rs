@@ -30,7 +30,7 @@ fn an_outage_before_the_wave_excuses_no_bad_version_and_condemns_no_good_one() {
 
 #[test]
 fn an_outage_that_has_just_ended_excuses_nothing_where_no_site_is_left_to_compare() {
-    for (percent, samples) in [(8, 1), (15, 2), (0, 1), (0, 2)] {
+    for (percent, samples) in [(15, 0), (8, 1), (15, 2), (0, 1), (0, 2)] {
         let mut shops = Shops::of(4).with_calls((percent, 20));
         let usual = shops.calls.clone();
         shops.calls.insert("1", (100, 20));
