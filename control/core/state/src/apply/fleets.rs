@@ -339,17 +339,17 @@ fn put_member(
     let images = new.images.clone();
     let restarted = spec.services.keys().filter(|service| {
         let recorded = recorded.filter(|_| serves(service));
-        let old = member.map(|it| recorded.map_or(fleets::revision_of(it), |it| it.revision));
-        let old = old.and_then(|it| revisions?.get(&it));
-        let (was, is) = (
-            old.and_then(|it| it.restarts.get(*service)),
-            new.restarts.get(*service),
-        );
+        let own = member.and_then(|it| revisions?.get(&fleets::revision_of(it)));
+        let old = recorded.map_or(own, |it| revisions?.get(&it.revision));
+        let is = new.restarts.get(*service);
+        // The record may be the older of the two.
+        let differs = old.and_then(|it| it.restarts.get(*service)) != is
+            || own.is_some_and(|it| it.restarts.get(*service) != is);
         member.is_some_and(|it| {
             // A site that has undone its restart tries it again.
             let has_failed =
                 (it.failed.as_ref()).is_some_and(|it| it.reasons.contains_key(*service));
-            it.spec.services.contains_key(*service) && (was != is || has_failed && is.is_some())
+            it.spec.services.contains_key(*service) && (differs || has_failed && is.is_some())
         })
     });
     let restarted = Vec::from_iter(restarted.map(|it| spec.name.service(it)));

@@ -56,6 +56,8 @@ pub(crate) struct Record {
     substitutes: BTreeSet<String>,
     /// The values of a lost history, which the leads may learn from a site, each with the first revision that may get it.
     relearned: BTreeMap<String, usize>,
+    /// The [`Digests`] that are decided. Leads that go back to an earlier time resolve the others anew.
+    resolved: BTreeSet<usize>,
     /// The deselected sites that have stopped since the last prune.
     departed: BTreeSet<usize>,
     rooms: BTreeMap<usize, Room>,
@@ -293,6 +295,9 @@ impl WaveOracle {
                 .relearned
                 .entry(value)
                 .or_insert(self.revisions.len());
+        }
+        for cell in lost.resolved.difference(&self.record.resolved) {
+            self.digests[*cell].reopen();
         }
         self.has_lost_history = true;
         if lost.replaced != self.record.replaced {
@@ -583,7 +588,11 @@ impl WaveOracle {
         {
             room.open_at = 0;
         }
-        self.digests.iter_mut().for_each(|it| it.expire(now));
+        for (cell, digests) in self.digests.iter_mut().enumerate() {
+            self.record
+                .resolved
+                .extend(digests.expire(now).then_some(cell));
+        }
     }
 
     fn secret_of(&self, place: usize) -> Option<&String> {

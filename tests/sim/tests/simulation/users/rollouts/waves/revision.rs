@@ -35,8 +35,14 @@ impl Digests {
         self.resolved_at = self.resolved_at.or(now);
     }
 
-    pub(super) fn expire(&mut self, now: u64) {
+    /// Returns true once it takes no further digest.
+    pub(super) fn expire(&mut self, now: u64) -> bool {
         self.is_closed |= self.resolved_at.is_some_and(|it| it + RESOLVING < now);
+        self.is_closed
+    }
+
+    pub(super) fn reopen(&mut self) {
+        (self.is_closed, self.resolved_at) = (false, None);
     }
 }
 
