@@ -73,6 +73,7 @@ mod widening;
 pub struct Inputs {
     pub failover: Failover,
     pub optimisation: Optimisation,
+    pub deadlines: Deadlines,
     pub partitions: Partitions,
     pub estimates: Estimates,
     /// An instance that is not ready for this long is bound elsewhere.
@@ -92,6 +93,7 @@ impl Default for Inputs {
         Self {
             failover: Failover::Run,
             optimisation: Optimisation::Run,
+            deadlines: Deadlines::Run,
             partitions: Partitions::Derived,
             estimates: Estimates::Measure,
             not_ready_ms: 10_000,
@@ -101,6 +103,14 @@ impl Default for Inputs {
             moved_rest_ms: 3_600_000,
         }
     }
+}
+
+/// Whether an instance fails for not being ready in time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Deadlines {
+    Run,
+    /// The leader is new, and the instance may have become ready while no lead listened.
+    Paused,
 }
 
 /// Whether lost clusters' instances are bound elsewhere.
@@ -245,7 +255,8 @@ fn is_late(
     let target = bindings.and_then(|bindings| bindings.get(&migration.target));
     let limit_ms = target.map_or(inputs.start_ms, |target| start_limit_ms(inputs, target));
     let pulled_ms = target.map_or(0, |target| kb.clusters().pulled_ms(target, now_ms));
-    matches!(migration.state, State::Starting | State::Checking)
+    inputs.deadlines == Deadlines::Run
+        && matches!(migration.state, State::Starting | State::Checking)
         && now_ms.saturating_sub(migration.state_since_ms) >= limit_ms.saturating_add(pulled_ms)
 }
 

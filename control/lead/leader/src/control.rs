@@ -190,6 +190,7 @@ async fn decide(
     let inputs = Inputs {
         failover: paused,
         optimisation,
+        deadlines: lead.leases().instance_deadlines(Instant::now()),
         ..Inputs::default()
     };
     let known = lost_slots(lead, &inputs);

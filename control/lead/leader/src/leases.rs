@@ -14,16 +14,21 @@ use std::{
 };
 
 use control_model::name::Name;
-use control_planner::plan::{Failover, stationary_clusters};
+use control_planner::plan::{Deadlines, Failover, stationary_clusters};
 use control_state::{base::KnowledgeBase, clusters::ClusterState};
 use netmanager_api::round_trip::{MAX_ALLOWANCE, allowance};
 use tokio::time::Instant;
+
+/// The time in which agents find a new leader and report to it, unless the lease is shorter.
+const RECONNECT_TIME: Duration = Duration::from_secs(10);
 
 /// The deadlines of the clusters.
 #[derive(Debug, Default)]
 pub struct Leases {
     term: u64,
     checked: Option<Instant>,
+    /// The end of the time in which this leader may lack the clusters' reports.
+    informed_at: Option<Instant>,
     renewed: BTreeMap<(Name, u64), Instant>,
     allowances: BTreeMap<(Name, u64), Duration>,
 }
@@ -49,6 +54,13 @@ impl Leases {
         renewed.map_or(Duration::ZERO, |at| listened.saturating_duration_since(*at))
     }
 
+    pub(crate) fn instance_deadlines(&self, now: Instant) -> Deadlines {
+        match self.informed_at.is_some_and(|it| it <= now) {
+            true => Deadlines::Run,
+            false => Deadlines::Paused,
+        }
+    }
+
     pub(crate) fn longest_silence(&self, now: Instant) -> Duration {
         let oldest = self.renewed.values().min();
         oldest.map_or(Duration::ZERO, |at| now.saturating_duration_since(*at))
@@ -65,6 +77,7 @@ impl Leases {
         let slept = self.checked.is_none_or(|last| now - last > lease / 2);
         if slept || term != self.term {
             self.renewed.clear();
+            self.informed_at = Some(now + lease.min(RECONNECT_TIME));
         }
         self.term = term;
         self.checked = Some(now);

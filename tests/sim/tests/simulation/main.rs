@@ -86,7 +86,7 @@ const USER_SEEDS: u64 = 12;
 /// The seeds of the profile `liar` in an ordinary test run.
 const LIAR_SEEDS: u64 = 4;
 /// The seeds of the profile `fleets` in an ordinary test run.
-const FLEET_SEEDS: [u64; 4] = [2, 7, 3070, 3080];
+const FLEET_SEEDS: [u64; 6] = [2, 7, 3070, 3080, 8153, 18339];
 /// The failing stories of one run that are shrunk.
 const MAX_SHRUNK: usize = 3;
 

@@ -20,7 +20,7 @@ use control_state::{
 };
 
 use super::{
-    Inputs, pending_pods,
+    Deadlines, Inputs, pending_pods,
     reservations::is_leaving,
     wants::{not_ready_limit_ms, start_limit_ms},
 };
@@ -333,7 +333,7 @@ pub(super) fn verdicts(kb: &KnowledgeBase, inputs: &Inputs, now_ms: u64) -> Vec<
                 } else {
                     overdue_at_start((kb, inputs, now_ms), binding)
                 };
-                if let Some(waited_ms) = waited_ms {
+                if let Some(waited_ms) = waited_ms.filter(|_| inputs.deadlines == Deadlines::Run) {
                     let (cluster, reason, seconds) =
                         (&binding.cluster, &binding.reason, waited_ms / 1_000);
                     let failure =

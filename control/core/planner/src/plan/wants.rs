@@ -27,7 +27,7 @@ use control_state::{
 
 pub(crate) use self::waits::Waits;
 use super::{
-    COOL_DOWN_MS, Inputs, PROVISIONING_MS, STARTING_MS, fails_over, faults::Exposure,
+    COOL_DOWN_MS, Deadlines, Inputs, PROVISIONING_MS, STARTING_MS, fails_over, faults::Exposure,
     is_confined_to, is_given_up, pending_pods, piles::piled, reservations::cleared_cluster,
     tolerated_until_ms,
 };
@@ -397,6 +397,7 @@ fn broken(
                 && kb.applications().dependency_wait(&slot.service).is_none();
             (is_outdated || must_leave()).then_some(RebindScope::Anywhere)
         }
+        Phase::NotReady | Phase::Starting if inputs.deadlines == Deadlines::Paused => None,
         Phase::NotReady => {
             let limit_ms = not_ready_limit_ms((kb, inputs), binding);
             (since_ms >= limit_ms).then(after_failure)
