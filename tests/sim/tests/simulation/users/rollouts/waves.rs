@@ -142,10 +142,11 @@ impl WaveOracle {
             .iter()
             .enumerate()
             .flat_map(move |(site, state)| {
-                let own = state
-                    .running
-                    .iter()
-                    .filter(move |it| place.is_some_and(|place| self.describes(site, place, it)));
+                let own = state.running.iter().filter(move |it| {
+                    place.is_some_and(|place| {
+                        it.origins.contains(&place) || self.describes(site, place, it)
+                    })
+                });
                 own.map(move |it| (it, room.and_then(|it| it.entrants.get(&site).copied())))
             })
     }
