@@ -105,7 +105,7 @@ impl Default for Inputs {
     }
 }
 
-/// Whether an instance fails for not being ready in time.
+/// The state of the deadlines by which instances must be ready.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Deadlines {
     Run,
