@@ -56,7 +56,8 @@ impl<'a> Outbound<'a> {
         !self.queue.is_empty()
     }
 
-    /// Reads what waits in the device. Single packets of flows without a backlog are sent at once, all else is queued.
+    /// Reads what waits in the device. Single packets of flows without a backlog leave in this turn, together for each
+    /// peer. All else is queued.
     ///
     /// # Errors
     /// When the device is gone.
@@ -72,7 +73,6 @@ impl<'a> Outbound<'a> {
             let flow = ip.flow_hash(packet);
             if offload.gso_type == Offload::NONE && !self.queue.holds(flow) {
                 self.sealer.seal(offload, &ip, packet);
-                self.sealer.outbox.send_complete(socket);
                 has_sealed = true;
             } else {
                 drops += self.enqueue(flow, len);

@@ -8,6 +8,8 @@ use super::udp::Socket;
 const MAX_SEGMENTS: usize = 64;
 /// Bytes in one send: the largest IP packet without its IPv6 and UDP headers.
 const MAX_BYTES: usize = 65_535 - 40 - 8;
+/// Runs that a packet may still join, counted from the newest.
+const OPEN_RUNS: usize = 64;
 /// Buffers that are kept for the next runs; a train and what preceded it need three.
 const SPARE_BUFFERS: usize = 4;
 
@@ -33,9 +35,11 @@ pub(super) struct Outbox {
 }
 
 impl Outbox {
+    /// Packets to one endpoint keep their order, but may pass those to another.
     pub(super) fn push(&mut self, packet: &[u8], to: SocketAddr) {
-        match self.runs.last_mut() {
-            Some(run) if run.to == to && run.has_room_for(packet.len()) => {
+        let mut recent = self.runs.iter_mut().rev().take(OPEN_RUNS);
+        match recent.find(|run| run.to == to) {
+            Some(run) if run.has_room_for(packet.len()) => {
                 run.bytes.extend_from_slice(packet);
             }
             _ => {
@@ -82,6 +86,8 @@ mod tests {
             ("short last", vec![(100, 1), (60, 1), (60, 1)], vec![2, 1]),
             ("longer next", vec![(60, 1), (100, 1)], vec![1, 1]),
             ("other peer", vec![(60, 1), (60, 1), (60, 2)], vec![2, 1]),
+            ("in turns", [(60, 1), (60, 2)].repeat(3), vec![3, 3]),
+            ("in order", vec![(60, 1), (99, 1), (60, 1)], vec![1, 2]),
             ("many", vec![(32, 1); 100], vec![MAX_SEGMENTS, 36]),
             ("large", vec![(1472, 1); 60], vec![44, 16]),
         ];

@@ -1,13 +1,12 @@
 //! The peers by public key and by allowed IPs (cryptokey routing).
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::{BTreeMap, BTreeSet, HashMap},
     net::IpAddr,
     sync::Arc,
 };
 
 use ip_network::IpNetwork;
-use ip_network_table::IpNetworkTable;
 
 use super::peer::Peer;
 
@@ -20,18 +19,13 @@ pub(super) struct PeerEntry {
 }
 
 /// Each network belongs to one peer: `routes` and the entries' `allowed` say the same.
+#[derive(Default)]
 pub(super) struct PeerTable {
     entries: BTreeMap<PeerKey, PeerEntry>,
-    routes: IpNetworkTable<(PeerKey, Arc<Peer>)>,
-}
-
-impl Default for PeerTable {
-    fn default() -> Self {
-        Self {
-            entries: BTreeMap::new(),
-            routes: IpNetworkTable::new(),
-        }
-    }
+    routes: HashMap<IpNetwork, (PeerKey, Arc<Peer>)>,
+    /// The prefix lengths that `routes` has had, for IPv4 and IPv6. A mesh has few, so trying each misses the cache
+    /// less often than a walk down a trie.
+    lengths: [BTreeSet<u8>; 2],
 }
 
 impl PeerTable {
@@ -45,7 +39,11 @@ impl PeerTable {
 
     /// The peer with the longest prefix of `address`: packets to it go there, and only that peer may send from it.
     pub(super) fn route(&self, address: IpAddr) -> Option<&Arc<Peer>> {
-        let (_, (_, peer)) = self.routes.longest_match(address)?;
+        let mut lengths = self.lengths[usize::from(address.is_ipv6())].iter().rev();
+        let (_, peer) = lengths.find_map(|length| {
+            let network = IpNetwork::new_truncate(address, *length).ok()?;
+            self.routes.get(&network)
+        })?;
         Some(peer)
     }
 
@@ -65,7 +63,7 @@ impl PeerTable {
     pub(super) fn clear_allowed(&mut self, key: &PeerKey) {
         if let Some(entry) = self.entries.get_mut(key) {
             for network in std::mem::take(&mut entry.allowed) {
-                self.routes.remove(network);
+                self.routes.remove(&network);
             }
         }
     }
@@ -76,6 +74,7 @@ impl PeerTable {
             return;
         };
         entry.allowed.insert(network);
+        self.lengths[usize::from(network.is_ipv6())].insert(network.netmask());
         let previous = self.routes.insert(network, (*key, Arc::clone(&entry.peer)));
         if let Some((owner, _)) = previous.filter(|(owner, _)| owner != key)
             && let Some(entry) = self.entries.get_mut(&owner)

@@ -49,7 +49,8 @@ impl FairQueue {
 
     /// True if a packet of this flow would overtake another if it bypassed the queue.
     pub(super) fn holds(&self, hash: u64) -> bool {
-        !self.flows[index(hash)].packets.is_empty()
+        // The first test spares a cache miss.
+        !self.is_empty() && !self.flows[index(hash)].packets.is_empty()
     }
 
     pub(super) fn push(&mut self, hash: u64, packet: Vec<u8>) {
