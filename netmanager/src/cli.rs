@@ -44,7 +44,7 @@ enum Command {
     Paths(paths::Options),
     /// Starts userspace tunnels for a NetManager that runs in another container.
     Tunnels(tunnel::KeeperOptions),
-    /// Checks that the kernel and the caller's capabilities suffice for `run`; changes nothing.
+    /// Checks that the kernel and the caller's capabilities suffice for `run`, and warns of what a host's instances would lack; changes nothing.
     Check,
     /// Exits with 0 if the running daemon can attach new pods, and else prints the reason; for readiness probes.
     Ready(Ready),
@@ -315,12 +315,7 @@ impl Cli {
             Command::Tunnel(options) => Ok(tunnel::run(&options)?),
             Command::Paths(options) => Ok(paths::run(&options)?),
             Command::Tunnels(options) => Ok(tunnel::keep(&options)?),
-            Command::Check => {
-                for warning in crate::datapath::check_machine()? {
-                    println!("warning: {warning}");
-                }
-                Ok(())
-            }
+            Command::Check => crate::check::run(),
             Command::Ready(options) => Ok(ready::probe(&options.socket)?),
             Command::Guard(options) => current_thread()?.block_on(options.execute()),
             Command::Downgrade(options) => options.execute(),

@@ -11,6 +11,7 @@
 
 pub mod admission;
 pub mod attachments;
+mod check;
 pub mod cli;
 mod clock;
 pub mod daemon;

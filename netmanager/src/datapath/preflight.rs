@@ -91,17 +91,30 @@ fn check(
     })
 }
 
-/// [`preflight`] with a trial load on every kernel. Returns the warnings, also those that concern only instances.
+/// What [`check_machine`] found.
+#[derive(Debug)]
+pub(crate) struct CheckedKernel {
+    pub(crate) release: String,
+    pub(crate) has_tcx: bool,
+    /// Also those that concern only instances.
+    pub(crate) warnings: Vec<String>,
+}
+
+/// [`preflight`] with a trial load on every kernel.
 ///
 /// # Errors
 /// As [`preflight`].
-pub fn check_machine() -> Result<Vec<String>, DatapathError> {
+pub(crate) fn check_machine() -> Result<CheckedKernel, DatapathError> {
     let (found, release) = (preflight()?, kernel::release());
     object::try_load().map_err(|it| refusal(&release, &it))?;
     let mounts = (version(&release) < MOUNT_SETATTR_SINCE).then(|| {
         format!("Linux {release} refuses a readOnly hostPath that has writable mounts inside it; 5.12 protects those")
     });
-    Ok(found.warning.into_iter().chain(mounts).collect())
+    Ok(CheckedKernel {
+        release,
+        has_tcx: found.has_tcx,
+        warnings: found.warning.into_iter().chain(mounts).collect(),
+    })
 }
 
 fn refusal(release: &str, error: &DatapathError) -> DatapathError {

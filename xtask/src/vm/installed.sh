@@ -1,7 +1,7 @@
 # Tests of the installed package, for harness.sh.
 VIP=10.24.0.80
 
-serves() { curl -fsS --max-time 20 http://$VIP/ | grep 'Hello from 10\.'; }
+serves() { curl -fsS --max-time 20 "http://${1:-$VIP}/" | grep 'Hello from 10\.'; }
 
 instance_cgroup() { echo /sys/fs/cgroup/system.slice/weft-*.scope/*web*; }
 
@@ -17,7 +17,12 @@ the_package_installs() {
     CNI_COMMAND=VERSION chroot empty /weft-cni < /dev/null | grep supportedVersions
 }
 
-lead_agent_and_netmanager_serve_a_page_by_vip() {
+the_check_misses_nothing() {
+    weft-netmanager check > checked
+    [ "$(grep -v hostPath checked)" = "Linux $(uname -r) can run a NetManager" ]
+}
+
+lead_agent_and_netmanager_serve_a_page_by_vip_and_published_port() {
     ip link add eth0 up type dummy
     ip address add 192.0.2.1/24 dev eth0
     ip route add default via 192.0.2.254
@@ -40,7 +45,7 @@ spec:
   services:
     - name: web
       command: [weft, lab, hello, --port, "8080"]
-      ports: [{ name: http, port: 80, targetPort: 8080 }]
+      ports: [{ name: http, port: 80, targetPort: 8080, publish: { port: 8000 } }]
       vips: [{ policy: balanced, address: $VIP }]
       requests: { cpu: 250m, memory: 64Mi }
       limits: { cpu: 900m, memory: 256Mi }
@@ -48,6 +53,7 @@ spec:
 END
     eventually weft apply -f web.yaml
     eventually serves
+    eventually serves 192.0.2.1:8000
 }
 
 limits_outlast_a_reload_of_systemd_and_a_stop_of_the_agent() {
@@ -125,7 +131,6 @@ END
 
 a_lab_serves_a_container_across_two_nodes() {
     systemctl stop weft-lead weft-netmanager
-    weft-netmanager check
     rm -r ~/.config/weft
     write_image
     echo 'clusters: [{ name: near }, { name: far }]' > pair.yaml
@@ -153,7 +158,7 @@ no_call_fails_while_both_netmanagers_restart() {
     weft lab down
 }
 
-run_tests the_package_installs lead_agent_and_netmanager_serve_a_page_by_vip \
+run_tests the_package_installs the_check_misses_nothing lead_agent_and_netmanager_serve_a_page_by_vip_and_published_port \
     limits_outlast_a_reload_of_systemd_and_a_stop_of_the_agent a_restarted_agent_adopts_the_instance \
     an_oom_kill_ends_nothing_else the_scope_ends_with_the_last_instance_and_the_agent \
     a_lab_serves_a_container_across_two_nodes no_call_fails_while_both_netmanagers_restart

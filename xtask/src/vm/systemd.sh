@@ -3,6 +3,8 @@ mount -t 9p -o trans=virtio,version=9p2000.L,ro,msize=524288 host /mnt
 cp "/mnt$PACKAGE" /root/weft.deb
 mkdir -p "/lib/modules/$(uname -r)"
 mount --bind "/mnt$MODULES" "/lib/modules/$(uname -r)"
+mkdir -p /boot
+cp "/mnt$MODULES/../../../boot/config-$(uname -r)" /boot
 modprobe -a virtio_blk ext4
 mkdir /var/lib/weft /var/lib/weft-lab
 mount /dev/vda /var/lib/weft
