@@ -226,6 +226,7 @@ fn variables(tests: String) -> Vec<(&'static str, String)> {
         ("TMPDIR", "/tmp/disk".to_owned()),
         ("TESTS", tests),
         ("INSTA_UPDATE", "no".to_owned()),
+        ("WEFT_TEST_PINS", "/sys/fs/bpf/tests".to_owned()),
         ("WEFT_TEST_SLOWNESS", "6".to_owned()),
         // Tests that work with either tunnel then insist on the kernel's.
         ("WEFT_TEST_KERNEL_WIREGUARD", "1".to_owned()),

@@ -3,7 +3,7 @@
 //!
 //! Every test makes its own machines and leaves none behind, also when it panics. The harness does *not*
 //! skip: a capability that is missing fails the test that needs it.
-#![forbid(unsafe_code)]
+#![deny(unsafe_code)]
 
 pub mod binary;
 pub mod capture;

@@ -8,6 +8,7 @@ pub mod bytes;
 pub mod flows;
 pub mod odd;
 pub mod packet;
+mod pins;
 pub mod stage;
 pub mod talk;
 pub mod wire;
@@ -37,7 +38,7 @@ use weft_netmanager::{
     datapath::{Primitives, lift_memlock},
 };
 
-use self::bytes::Bytes;
+use self::{bytes::Bytes, pins::Pins};
 
 /// Drop (`TC_ACT_SHOT`, linux/pkt_cls.h).
 pub const DROPPED: u32 = 2;
@@ -123,6 +124,7 @@ pub struct Node {
     known: EndpointMaps,
     primitives: Primitives,
     is_holding: bool,
+    pins: Option<Pins>,
 }
 
 impl Node {
@@ -133,14 +135,20 @@ impl Node {
         let other =
             env::var_os("WEFT_BPF_OBJECT").filter(|_| sizes.primitives == Primitives::chosen());
         let other = other.map(|it| fs::read(it).expect("WEFT_BPF_OBJECT names a file"));
-        let mut ebpf = EbpfLoader::new()
+        let object = other.as_deref().unwrap_or(sizes.primitives.object());
+        let mut loader = EbpfLoader::new();
+        loader
             .map_max_entries("FLOWS", sizes.flows)
             .map_max_entries("FLOWS_LRU", sizes.recent)
             .map_max_entries("AGEING", sizes.ageing)
             .map_max_entries("FLOWS_DIRECT", sizes.places)
-            .map_max_entries("SLOTS", 65_536)
-            .load(other.as_deref().unwrap_or(sizes.primitives.object()))
-            .unwrap_or_else(|error| panic!("the object does not load: {error:?}"));
+            .map_max_entries("SLOTS", 65_536);
+        let pins = Pins::take(sizes);
+        let loaded = match &pins {
+            Some(pins) => pins.load(loader, object),
+            None => loader.load(object),
+        };
+        let mut ebpf = loaded.unwrap_or_else(|error| panic!("the object does not load: {error:?}"));
         let programs = ebpf
             .take_map("PROGRAMS")
             .expect("the object has PROGRAMS")
@@ -152,39 +160,36 @@ impl Node {
             known: EndpointMaps::Both,
             primitives: sizes.primitives,
             is_holding: false,
+            pins,
         }
     }
 
-    /// Loads a program and its dispatcher on first use, since the verifier takes most of a test's time. Panics with the
-    /// verifier log if the kernel rejects one.
+    /// Loads a program and its dispatcher on first use, since the verifier takes most of a test's time.
     fn provide(&mut self, hook: Hook) {
-        for name in [hook.dispatcher, hook.program] {
-            let program: &mut SchedClassifier = self
-                .ebpf
-                .program_mut(name)
-                .unwrap_or_else(|| panic!("the object has no {name}"))
-                .try_into()
-                .expect("a classifier");
-            if program.fd().is_ok() {
-                return;
-            }
-            program
-                .load()
-                .unwrap_or_else(|error| panic!("{name} is refused: {error}"));
-            if name == hook.program {
-                let fd = program.fd().expect("just loaded");
-                self.programs
-                    .set(hook.slot, fd, 0)
-                    .expect("a slot of PROGRAMS");
-            }
+        if classifier(&mut self.ebpf, hook.dispatcher).fd().is_ok() {
+            return;
+        }
+        load(&mut self.ebpf, hook.dispatcher);
+        let pin = self.pins.as_ref().map(|it| it.program(hook.program));
+        if pin.as_ref().is_some_and(|it| it.exists()) {
+            return;
+        }
+        let program = load(&mut self.ebpf, hook.program);
+        self.programs
+            .set(hook.slot, program.fd().expect("just loaded"), 0)
+            .expect("a slot of PROGRAMS");
+        if let Some(pin) = pin {
+            program.pin(pin).expect("the folder is in a bpffs");
         }
     }
 
-    /// Instructions that the verifier processed, per loaded program. Linux tells them since 5.16.
+    /// Instructions that the verifier processed, per program of a new node. Linux tells them since 5.16.
     #[must_use]
     pub fn verified(&mut self) -> Vec<(&str, Option<u32>)> {
-        self.provide(POD);
-        self.provide(TUNNEL);
+        for hook in [POD, TUNNEL] {
+            load(&mut self.ebpf, hook.dispatcher);
+            load(&mut self.ebpf, hook.program);
+        }
         self.ebpf
             .programs()
             .filter_map(|(name, program)| {
@@ -356,9 +361,7 @@ impl Node {
 
     /// Loads the portable object's program for [`Node::exchange`].
     pub fn provide_exchange(&mut self) {
-        let program = self.ebpf.program_mut(EXCHANGE).expect("a portable object");
-        let program: &mut SchedClassifier = program.try_into().expect("a classifier");
-        program.load().expect("the verifier accepts it");
+        load(&mut self.ebpf, EXCHANGE);
     }
 
     /// User space's compare-and-swap; true on success. Safe to call concurrently.
@@ -590,6 +593,20 @@ impl Node {
             .unwrap_or_else(|| panic!("the object has no map {name}"));
         convert(map).unwrap_or_else(|error| panic!("{name}: {error}"))
     }
+}
+
+fn classifier<'a>(ebpf: &'a mut Ebpf, name: &str) -> &'a mut SchedClassifier {
+    let program = ebpf.program_mut(name);
+    let program = program.unwrap_or_else(|| panic!("the object has no {name}"));
+    program.try_into().expect("a classifier")
+}
+
+/// Panics with the verifier's log if the kernel rejects the program.
+fn load<'a>(ebpf: &'a mut Ebpf, name: &str) -> &'a mut SchedClassifier {
+    let program = classifier(ebpf, name);
+    let loaded = program.load();
+    loaded.unwrap_or_else(|error| panic!("{name} is refused: {error}"));
+    program
 }
 
 fn clear<K: aya::Pod, V: aya::Pod>(map: &mut HashMap<&mut MapData, K, V>) {
