@@ -23,6 +23,7 @@ const UPDATE: libc::c_long = 2;
 const DELETE: libc::c_long = 3;
 const NEXT_KEY: libc::c_long = 4;
 const POP: libc::c_long = 21;
+const UPDATE_BATCH: libc::c_long = 26;
 
 /// The folder of one load, which no other node uses meanwhile.
 pub(super) struct Pins {
@@ -69,19 +70,29 @@ impl Pins {
 fn empty(map: MapData) {
     let info = map.info().expect("the map is open");
     let cpus = nr_cpus().expect("the number of CPUs");
-    let fd = map.fd().as_fd().as_raw_fd();
+    let fd = map.fd().as_fd().as_raw_fd() as u64;
     // The kernel uses at most this much of a key or value.
     let bytes = info.key_size().max(info.value_size()).next_multiple_of(8) as usize * cpus;
     let mut buffer = vec![0_u8; bytes];
     let buffer = buffer.as_mut_ptr() as u64;
-    let succeeds = |command: libc::c_long, key: u64, value: u64| {
-        // `union bpf_attr` for one element, on a little-endian machine.
-        let attr = [fd as u64, key, value, 0];
-        // SAFETY: each pointer is null, to `buffer`, or to an array's key of four bytes; all outlive the call.
-        unsafe { libc::syscall(libc::SYS_bpf, command, &raw const attr, size_of_val(&attr)) == 0 }
+    // `union bpf_attr` as words of a little-endian machine.
+    let bpf = |command: libc::c_long, attr: &mut [u64]| {
+        let size = size_of_val(attr);
+        // SAFETY: each pointer is null, or to as many keys or values as the command takes; all outlive the call.
+        unsafe { libc::syscall(libc::SYS_bpf, command, attr.as_mut_ptr(), size) == 0 }
     };
+    let succeeds = |command, key, value| bpf(command, &mut [fd, key, value, 0]);
     match info.map_type().expect("a known type") {
-        MapType::Array | MapType::PerCpuArray => {
+        // A system call is dear in an emulator.
+        MapType::Array => {
+            let keys = Vec::from_iter(0..info.max_entries());
+            let zeros = vec![0_u8; keys.len() * info.value_size() as usize];
+            let count = u64::from(info.max_entries()) | fd << 32;
+            let (keys, zeros) = (keys.as_ptr() as u64, zeros.as_ptr() as u64);
+            assert!(bpf(UPDATE_BATCH, &mut [0, 0, keys, zeros, count, 0, 0]));
+        }
+        // It has no batches before Linux 5.13.
+        MapType::PerCpuArray => {
             for index in 0..info.max_entries() {
                 assert!(succeeds(UPDATE, &raw const index as u64, buffer));
             }
