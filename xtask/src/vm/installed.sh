@@ -135,7 +135,9 @@ a_lab_serves_a_container_across_two_nodes() {
     write_image
     echo 'clusters: [{ name: near }, { name: far }]' > pair.yaml
     weft lab up -f pair.yaml --lease 5m
-    weft image load image.tar
+    trap 'weft get bindings || true' EXIT
+    # Else it would go to the store of this host's agent.
+    weft image load --lab "$(ls /var/lib/weft-lab)" image.tar
     eventually apply_in_lab first $VIP
     eventually fetch_in_lab $VIP
 }
