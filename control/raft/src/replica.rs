@@ -4,8 +4,9 @@
 
 use std::{
     fmt,
+    panic::Location,
     sync::{PoisonError, RwLock},
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use control_state::{base::KnowledgeBase, query::fencing};
@@ -16,6 +17,25 @@ use crate::log_time::LogTime;
 /// Log time jumps to the wall clock only if that is ahead by more than this, which exceeds an entry's time to reach the
 /// disks.
 const APART_MS: u64 = 100;
+/// Whoever holds the lock this long is logged: a waiting writer stops all other readers, and with them the async threads.
+const LONG_HOLD: Duration = Duration::from_millis(30);
+
+/// Runs `work`, for which the caller holds the lock.
+#[track_caller]
+fn held<R>(work: impl FnOnce() -> R) -> R {
+    let since = Instant::now();
+    let result = work();
+    let took = since.elapsed();
+    if took >= LONG_HOLD {
+        log_hold(Location::caller(), took);
+    }
+    result
+}
+
+#[cold]
+fn log_hold(by: &Location<'_>, took: Duration) {
+    tracing::debug!(%by, ms = took.as_millis(), "the replica was locked for long");
+}
 
 /// The Knowledge Base as far as this lead has applied its log.
 pub struct Replica {
@@ -49,19 +69,24 @@ impl Replica {
     }
 
     /// Reads the Knowledge Base. `read` blocks the writer, so it must be short.
+    #[track_caller]
     pub fn read<R>(&self, read: impl FnOnce(&KnowledgeBase) -> R) -> R {
         // Ignoring poison is safe because `apply` is total and readers change nothing.
-        read(&self.base.read().unwrap_or_else(PoisonError::into_inner))
+        let base = self.base.read().unwrap_or_else(PoisonError::into_inner);
+        held(|| read(&base))
     }
 
     /// Changes the Knowledge Base. [`Replica::advance`] notifies the readers.
+    #[track_caller]
     pub fn write<R>(&self, write: impl FnOnce(&mut KnowledgeBase) -> R) -> R {
         let mut base = self.base.write().unwrap_or_else(PoisonError::into_inner);
-        let written = write(&mut base);
-        base.settle();
-        self.time.see(base.meta().log_time_ms());
-        (self.observer)(&base);
-        written
+        held(|| {
+            let written = write(&mut base);
+            base.settle();
+            self.time.see(base.meta().log_time_ms());
+            (self.observer)(&base);
+            written
+        })
     }
 
     /// The timestamp of the next entry. Log time jumps forward to `wall_ms` only if no fence is pending, which is
