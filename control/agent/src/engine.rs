@@ -363,11 +363,8 @@ impl Engine {
                     );
                 }
             }
-            Event::Tabled(newer) => {
-                for (node, table) in self.cluster.tables.accept(newer) {
-                    self.store.keep_table(&node, &table);
-                }
-            }
+            Event::Tabled(newer) => self.store.keep_tables(self.cluster.tables.accept(newer)),
+            Event::Patched(patch) => self.store.keep_tables(self.cluster.tables.patch(&patch)),
             Event::Record(app, record) => self.cluster.keep_record(app, record),
             Event::Conditions(conditions) => {
                 if self.cluster.heard(conditions, now) {

@@ -55,6 +55,7 @@ pub enum Event {
     },
     Ordered(Assignments),
     Tabled(BTreeMap<String, Table>),
+    Patched(control_api::stream::TablePatch),
     /// A record to keep, or `None` to drop one.
     Record(AppName, Option<SealedRecord>),
     Conditions(Conditions),

@@ -409,6 +409,7 @@ impl LeadClient {
                         }
                         ToAgent::Assignments(assignments) => Event::Ordered(assignments),
                         ToAgent::Tables(tables) => Event::Tabled(tables),
+                        ToAgent::Patch(patch) => Event::Patched(patch),
                         ToAgent::Record(app, record) => Event::Record(app, record),
                         ToAgent::Conditions(conditions) => Event::Conditions(conditions),
                         ToAgent::Addresses(addresses) => {

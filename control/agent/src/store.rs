@@ -393,6 +393,10 @@ impl Store {
         self.put(LEDGER, ledger);
     }
 
+    pub fn keep_tables(&self, tables: Vec<(String, std::sync::Arc<Table>)>) {
+        (tables.iter()).for_each(|(node, table)| self.keep_table(node, table));
+    }
+
     pub fn keep_table(&self, node: &str, table: &Table) {
         self.put(&format!("tables/{node}.json"), table);
     }

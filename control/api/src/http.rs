@@ -27,7 +27,7 @@ pub use self::{
     diagnosis::{Condition, Diagnosis, Finding, ServiceCondition, ServiceProblem, Severity},
     events::{EventQuery, MeshEvent, ObjectKind, ObjectRef},
     explain::{ClusterScore, ExplainQuery, Explained},
-    filter::{PageQuery, SearchQuery, WorkloadQuery},
+    filter::{NotableQuery, PageQuery, SearchQuery, WorkloadQuery},
     join_strings::{JoinStringRequest, ReusableJoinString},
     leads::{Lead, LeadAdded, LeadDisk, LeadRequest, LeadState, LeadTimers, LostHistory, Member},
     load::{

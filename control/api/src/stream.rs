@@ -13,6 +13,7 @@
 //!                  Call                       somebody wants to talk to an instance: see [`call`](crate::call)
 //!                  Renewed{sequence, reached} the leader counted this Alive
 //!                  Assignments, Tables        after Welcome what the agent has not, then whenever they changed
+//!                  Patch                      in place of Tables, if only backends have changed
 //!                  Record                     whenever an application that it keeps has changed
 //!                  Conditions                 of the mesh, when they changed
 //! ```
@@ -37,7 +38,7 @@ use control_model::{
     volume::{VolumeId, VolumeReport},
 };
 pub use generated::{lead_door_client::LeadDoorClient, lead_door_server};
-use netmanager_api::{conditions::Conditions, dial::HostPort, table::Table};
+use netmanager_api::{conditions::Conditions, dial::HostPort, table::{Revision, Service, Table}};
 use serde::{Deserialize, Serialize};
 use weft_identity::Revoked;
 
@@ -159,6 +160,8 @@ pub enum ToAgent {
     Assignments(Assignments),
     /// The tables that changed, by node name; a node that is not named keeps its own.
     Tables(BTreeMap<String, Table>),
+    /// Only to an agent of [`Protocol::OWN`].
+    Patch(TablePatch),
     /// The mesh's coordinates and load, as far as this cluster's tables refer to them; complete.
     Conditions(Conditions),
     /// A request for logs, exec or port forwarding.
@@ -238,6 +241,35 @@ pub struct Welcome {
     /// True if the agent may have a record that the leads have lost.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub wants_records: bool,
+}
+
+/// New entries of services, for tables that the agent has got on the same stream. It spares a cluster one table for each of
+/// its nodes when only backends have changed.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TablePatch {
+    /// The revision that the tables have afterwards.
+    pub revision: Revision,
+    pub nodes: Vec<String>,
+    /// Without callers. A table takes those that it has.
+    pub services: Vec<Service>,
+}
+
+impl TablePatch {
+    /// The patched copies of the nodes' tables, as far as `known` has them.
+    pub fn apply<'a>(&self, known: impl Fn(&str) -> Option<&'a Table>) -> BTreeMap<String, Table> {
+        let newer = BTreeMap::from_iter(self.services.iter().map(|it| (&it.name, it)));
+        let patched = self.nodes.iter().filter_map(|node| {
+            let mut table = known(node)?.clone();
+            table.revision = self.revision;
+            for service in &mut table.services {
+                if let Some(newer) = newer.get(&service.name) {
+                    service.patch(newer);
+                }
+            }
+            Some((node.clone(), table))
+        });
+        patched.collect()
+    }
 }
 
 impl Welcome {

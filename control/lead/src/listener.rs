@@ -79,8 +79,8 @@ const PROBE: Duration = Duration::from_secs(5);
 /// Back-off after a failed accept.
 const EXHAUSTED: Duration = Duration::from_millis(100);
 
-/// Connection limit of the main listener: 1,000 agents, with headroom.
-pub(crate) const CONNECTIONS: usize = 4_096;
+/// Connection limit of the main listener: the agents of a full mesh, with headroom.
+pub(crate) const CONNECTIONS: usize = 12_288;
 /// Connection limit of the token listener. It is low because its clients start unauthenticated.
 pub(crate) const CONNECTIONS_BY_TOKEN: usize = 256;
 

@@ -46,7 +46,8 @@ impl Diagnose {
     pub(crate) fn run(self) -> anyhow::Result<()> {
         let (leads, runtime) = (&self.common.leads, runtime()?);
         let auth = leads.proof();
-        let (snapshot, client) = runtime.block_on(gather::snapshot(leads, &auth, self.timeout));
+        let options = (self.timeout, self.select.selector.as_ref());
+        let (snapshot, client) = runtime.block_on(gather::snapshot(leads, &auth, options));
         let report = checks::run(&snapshot, self.select.selector.as_ref());
         self.common.write(&report, |it| match self.select.all {
             true => print::whole_text(it),

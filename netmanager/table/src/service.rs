@@ -60,6 +60,20 @@ impl Service {
         let mut callers = self.callers.iter().flat_map(|it| &it.linked().services);
         callers.any(|it| *it == self.name) && self.vips.iter().any(|it| it.instance.is_some())
     }
+
+    /// Takes a newer entry of the service, and keeps its own callers.
+    pub fn patch(&mut self, newer: &Self) {
+        *self = Self {
+            callers: self.callers.take(),
+            ..newer.clone()
+        };
+    }
+
+    /// False if the rest of the table, or its callers, may depend on its backends.
+    #[must_use]
+    pub fn is_patchable(&self) -> bool {
+        !self.is_exported_here && self.callers.iter().all(|it| it.isolation.is_none())
+    }
 }
 
 /// The endpoints of one node that may call a service.

@@ -4,7 +4,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use control_api::{declared::Exports, stream::Assignments};
+use control_api::{declared::Exports, stream::{Assignments, TablePatch}};
 use control_model::{
     declared::ExportedPod,
     report::{EndpointFact, InstanceReport, Report},
@@ -44,6 +44,12 @@ impl NodeTables {
             }
         }
         changed
+    }
+
+    /// Like [`Self::accept`].
+    pub fn patch(&mut self, patch: &TablePatch) -> Vec<(String, Arc<Table>)> {
+        let patched = patch.apply(|node| self.from_leads.get(node).map(Arc::as_ref));
+        self.accept(patched)
     }
 
     /// Keeps only the pods that drain by the recovered tables. No lead knows one that started and left its Service during a cut.

@@ -23,6 +23,15 @@ pub struct SearchQuery {
     pub q: Option<String>,
 }
 
+/// A filter for the checks of a large mesh.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, IntoParams)]
+#[serde(default)]
+#[into_params(parameter_in = Query)]
+pub struct NotableQuery {
+    /// If true, a list without other filters may leave out what `weft diagnose` has nothing to say about.
+    pub notable: bool,
+}
+
 /// Filters for applications and services.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, IntoParams)]
 #[serde(default)]

@@ -23,6 +23,7 @@ mod trials;
 mod waits;
 
 use std::{
+    borrow::Cow,
     cell::{Cell, OnceCell},
     collections::BTreeMap,
 };
@@ -34,7 +35,8 @@ use control_model::{
 use control_state::{
     applications::AppState,
     base::KnowledgeBase,
-    eligibility::{PlacementState, View},
+    clusters::Extent,
+    eligibility::{PlacementState, View, clusters_in_reach, clusters_in_use},
 };
 
 use self::links::LinkReport;
@@ -66,6 +68,16 @@ pub struct Evidence<'a> {
     pub calls: Option<&'a Calls>,
 }
 
+impl Evidence<'_> {
+    /// The applications that it speaks against.
+    pub fn suspects(&self) -> impl Iterator<Item = AppName> {
+        let calls = self.calls.into_iter().flat_map(|it| &it.services);
+        let degraded = calls.filter(|it| it.1.degraded.is_some()).map(|it| it.0);
+        let restarted = self.history.restarts.keys().map(|it| &it.service);
+        degraded.chain(restarted).map(|it| it.app())
+    }
+}
+
 /// The leader's earlier observations.
 #[derive(Clone, Debug, Default)]
 pub struct History<'a> {
@@ -87,11 +99,15 @@ pub struct AppHealth {
 
 pub struct Judge<'a> {
     kb: &'a KnowledgeBase,
-    evidence: Evidence<'a>,
+    evidence: Cow<'a, Evidence<'a>>,
     now_ms: u64,
     /// The applications that will be asked for; `None` stands for all.
     scope: Option<Vec<AppName>>,
+    /// False while the whole mesh is judged, which leaves out the costly checks.
+    is_thorough: bool,
     view: OnceCell<View<'a>>,
+    /// It has only the clusters that the applications use.
+    near_view: OnceCell<View<'a>>,
     explained: Cell<usize>,
 }
 
@@ -99,14 +115,40 @@ impl<'a> Judge<'a> {
     /// A judge of all applications, in linear time. It does not look for paths that are yet to be measured.
     #[must_use]
     pub const fn of_mesh(kb: &'a KnowledgeBase, evidence: Evidence<'a>, now_ms: u64) -> Self {
+        Self::new(kb, Cow::Owned(evidence), now_ms)
+    }
+
+    const fn new(kb: &'a KnowledgeBase, evidence: Cow<'a, Evidence<'a>>, now_ms: u64) -> Self {
         Self {
             kb,
             evidence,
             now_ms,
             scope: None,
+            is_thorough: false,
             view: OnceCell::new(),
+            near_view: OnceCell::new(),
             explained: Cell::new(0),
         }
+    }
+
+    /// [`Self::of_mesh`] for some applications, after the judges of earlier parts have [explained](Self::explained) so many.
+    #[must_use]
+    pub fn of_part(
+        kb: &'a KnowledgeBase,
+        evidence: &'a Evidence<'a>,
+        now_ms: u64,
+        (applications, explained): (Vec<AppName>, usize),
+    ) -> Self {
+        Self {
+            scope: Some(applications),
+            explained: Cell::new(explained),
+            ..Self::new(kb, Cow::Borrowed(evidence), now_ms)
+        }
+    }
+
+    /// The number of applications whose waits have got their reasons.
+    pub fn explained(&self) -> usize {
+        self.explained.get()
     }
 
     /// A judge of these applications, which reads no others.
@@ -119,6 +161,7 @@ impl<'a> Judge<'a> {
     ) -> Self {
         Self {
             scope: Some(applications),
+            is_thorough: true,
             ..Self::of_mesh(kb, evidence, now_ms)
         }
     }
@@ -139,7 +182,7 @@ impl<'a> Judge<'a> {
         let mut waits = waits::of_application(self.kb, app, self.now_ms);
         let mut links = LinkReport::of(self.kb, app, &waits);
         // This reads every pair of hosts.
-        if self.scope.is_some() && waits.is_empty() && links.blocked.is_empty() {
+        if self.is_thorough && waits.is_empty() && links.blocked.is_empty() {
             links.add_unmeasured(self.kb, app, self.now_ms);
         }
         for (slot, wait) in links.callers {
@@ -158,14 +201,35 @@ impl<'a> Judge<'a> {
         })
     }
 
-    fn view(&self) -> &View<'a> {
+    fn view_within(&self, names: &[&AppName], extent: Extent) -> View<'a> {
         let (kb, now_ms, measurements) = (self.kb, self.now_ms, self.evidence.measurements);
+        let places = PlacementState::within(kb, now_ms, names, measurements, extent);
+        View::on_top_of(places, kb, now_ms)
+    }
+
+    fn whole_view(&self) -> &View<'a> {
         self.view.get_or_init(|| match &self.scope {
-            None => View::with_measurements(kb, now_ms, measurements),
-            Some(names) => {
-                let places =
-                    PlacementState::measured_around(kb, now_ms, names.iter(), measurements);
-                View::on_top_of(places, kb, now_ms)
+            None => View::with_measurements(self.kb, self.now_ms, self.evidence.measurements),
+            Some(names) => self.view_within(&Vec::from_iter(names), Extent::Mesh),
+        })
+    }
+
+    /// A view with every cluster to which a slot may go.
+    fn view_for(&self, slot: &Slot) -> View<'a> {
+        let app = slot.service.app();
+        match clusters_in_reach(self.kb, &[&app], self.evidence.measurements) {
+            Extent::Mesh => self.whole_view().clone(),
+            extent => self.view_within(&[&app], extent),
+        }
+    }
+
+    /// A view for judging slots where they are.
+    fn near_view(&self) -> &View<'a> {
+        self.near_view.get_or_init(|| {
+            let names = Vec::from_iter(self.scope.iter().flatten());
+            match clusters_in_use(self.kb, &names, self.evidence.measurements) {
+                extent @ Extent::Clusters(_) if self.scope.is_some() => self.view_within(&names, extent),
+                _ => self.whole_view().clone(),
             }
         })
     }
@@ -176,7 +240,7 @@ impl<'a> Judge<'a> {
 }
 
 /// The slots that an application's goal asks for.
-fn wanted_slots(app: &AppState) -> impl Iterator<Item = Slot> {
+pub(crate) fn wanted_slots(app: &AppState) -> impl Iterator<Item = Slot> {
     app.spec.services.iter().flat_map(|(name, goal)| {
         let service = app.spec.name.service(name);
         (0..goal.replicas).map(move |it| service.slot(it))

@@ -6,7 +6,7 @@
 //! [`plan`] decides for all applications at once. The leader uses a [`Planner`], which does the same in parts, puts
 //! failover first, and makes room for slots that fit nowhere.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use control_model::{
     name::{Name, ServiceName, Slot},
@@ -18,7 +18,7 @@ use control_state::{
         Binding,
         migration::{Event, Migration, Reason, State},
     },
-    clusters::ClusterState,
+    clusters::{ClusterState, ClusterTag},
     command::{Command, StartMigration},
     eligibility::View,
     meta::LAST,
@@ -46,6 +46,7 @@ use self::{
     wants::{drained_since, start_limit_ms},
 };
 
+mod agenda;
 mod backlog;
 mod batch;
 mod cache;
@@ -189,10 +190,17 @@ pub fn plan(kb: &KnowledgeBase, inputs: &Inputs, now_ms: u64) -> Vec<Command> {
 #[must_use]
 pub fn follow_up(kb: &KnowledgeBase, inputs: &Inputs, now_ms: u64) -> Vec<Command> {
     let now_ms = now_ms.max(kb.meta().log_time_ms()).min(LAST);
+    follow_up_with((kb, inputs, now_ms), crate::fleets::follow(kb, now_ms))
+}
+
+fn follow_up_with(
+    (kb, inputs, now_ms): (&KnowledgeBase, &Inputs, u64),
+    of_fleets: Vec<Command>,
+) -> Vec<Command> {
     let mut commands = advance(kb, inputs, now_ms);
     commands.extend(updates::verdicts(kb, inputs, now_ms));
     commands.extend(end_drains(kb, now_ms));
-    commands.extend(crate::fleets::follow(kb, now_ms));
+    commands.extend(of_fleets);
     commands.extend(pending_pods::withdraw(kb));
     commands.extend(reservations::advance(kb, now_ms));
     commands
@@ -200,12 +208,8 @@ pub fn follow_up(kb: &KnowledgeBase, inputs: &Inputs, now_ms: u64) -> Vec<Comman
 
 /// The next events of the running migrations.
 fn advance(kb: &KnowledgeBase, inputs: &Inputs, now_ms: u64) -> Vec<Command> {
-    let running = kb
-        .bindings()
-        .migrations()
-        .iter()
-        .filter(|(_, m)| m.state.is_running());
-    running
+    kb.bindings()
+        .running_migrations()
         .filter_map(|(slot, migration)| {
             let event = match observation::observe(kb, slot, migration, now_ms) {
                 Some(Event::TargetReady)
@@ -309,13 +313,16 @@ pub fn is_given_up(kb: &KnowledgeBase, failover: Failover, cluster: &Name) -> bo
 #[must_use]
 pub fn stationary_clusters(kb: &KnowledgeBase) -> BTreeSet<&Name> {
     let (mut tied, mut free) = (BTreeSet::new(), BTreeSet::new());
-    let mut labelled: BTreeMap<_, Vec<&Name>> = BTreeMap::new();
-    for (name, cluster) in kb.clusters().iter() {
-        for label in &cluster.facts.labels {
-            labelled.entry(label).or_default().push(name);
-        }
-    }
+    let only_with = |(key, value): (&String, &String)| {
+        let all = kb.clusters().tagged(ClusterTag::label(key, value));
+        let mut all = all.filter(|(_, it)| it.facts.labels.get(key) == Some(value));
+        all.next().filter(|_| all.next().is_none()).map(|it| it.0)
+    };
     for (app, state) in kb.applications().iter() {
+        if let Some(member) = &state.spec.member {
+            tied.insert(&member.cluster);
+            continue;
+        }
         for (name, goal) in &state.spec.services {
             let service = app.service(name);
             // A lost cluster's slots may be unbound.
@@ -323,9 +330,8 @@ pub fn stationary_clusters(kb: &KnowledgeBase) -> BTreeSet<&Name> {
                 tied.extend(&goal.constraints.clusters);
                 continue;
             }
-            let mut labels = goal.constraints.labels.iter();
-            if let Some(only) = labels.find_map(|it| labelled.get(&it).filter(|it| it.len() == 1)) {
-                tied.extend(only);
+            if let Some(only) = goal.constraints.labels.iter().find_map(only_with) {
+                tied.insert(only);
                 continue;
             }
             for (slot, bindings) in kb.bindings().range(service.slots()) {

@@ -99,12 +99,34 @@ struct Streams {
     tables: BTreeMap<(Name, Atom), Table>,
 }
 
+/// Asserts that the entries that have changed since `seen` turn a node's table into the present one.
+fn check_entries((kb, cluster, seen): (&KnowledgeBase, &Name, u64), mut old: table::Table, new: &table::Table) {
+    for service in &mut old.services {
+        let name = service.name.parse().unwrap();
+        if !kb.entry_changed(&name, seen) {
+            continue;
+        }
+        if !service.is_patchable() {
+            return;
+        }
+        service.patch(&table::entry(kb, cluster, &name).unwrap());
+    }
+    assert_eq!(old, *new);
+}
+
 impl Streams {
     /// Updates the dirty projections and asserts that they equal a full recomputation.
     fn check(&mut self, kb: &KnowledgeBase) {
         kb.check_index();
         for (name, cluster) in kb.clusters().iter() {
             let seen = self.seen.insert(name.clone(), kb.meta().index());
+            if let Some(seen) = seen
+                && let Some(mut woken) = kb.clusters_changed_since(seen)
+                && !woken.any(|it| it == name)
+            {
+                assert!(!kb.records_changed(name, seen), "{name} is not woken");
+                assert_eq!(kb.tables_changed(name, seen), DirtyTables::Nodes(Vec::new()));
+            }
             let published = control_state::publish::project(kb, name);
             let orders = (assignment::project(kb, name), published);
             if seen.is_none_or(|seen| kb.orders_changed(name, seen)) {
@@ -132,6 +154,9 @@ impl Streams {
                     DirtyTables::Nodes(nodes) => nodes.contains(node),
                 };
                 if may_differ {
+                    if let Some(seen) = seen.filter(|it| kb.keeps_structure(name, node, *it)) {
+                        check_entries((kb, name, seen), self.tables[&key].clone(), &table);
+                    }
                     self.tables.insert(key, table);
                 } else {
                     assert_eq!(self.tables[&key], table, "table of {name}/{node}");
@@ -574,7 +599,7 @@ impl World {
         let draft = Draft::measured((kb, inputs, now_ms), &self.measured, &self.tried, None);
         let part = draft.place(|| false);
         assert_eq!(part.next, None);
-        self.tried.extend(part.tried, now_ms);
+        self.tried.extend(part.tried);
         commands.extend(part.commands);
         commands
     }

@@ -23,6 +23,7 @@ use crate::{
     marks::{ObjectKey, Touch},
     outcome::Refusal,
     part::part,
+    tagged::TaggedMap,
 };
 
 mod binding;
@@ -37,7 +38,7 @@ part! {
         /// The bindings of every slot, by epoch; without empty entries.
         slots: BTreeMap<Slot, SlotBindings>,
         /// The last migration of each slot, running or ended.
-        migrations: BTreeMap<Slot, Migration>,
+        migrations: TaggedMap<Slot, Migration>,
         /// Moves that were decided together and have not begun.
         moves: BTreeMap<Slot, PlannedMove>,
         /// Instances that a cluster must stop when it is reached again.

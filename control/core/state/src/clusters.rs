@@ -1,6 +1,6 @@
 //! The part that holds the clusters and their nodes. It reads the bindings and applications.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{collections::{BTreeMap, BTreeSet}, sync::Arc};
 
 use control_model::{
     facts::stated::StatedFacts,
@@ -19,6 +19,7 @@ pub use self::{
     pairs::{NodePair, NodeRef},
     paths::LASTING_MS,
     stated::{FactChange, Statement},
+    tags::ClusterTag,
     takeover::Successor,
 };
 pub(crate) use self::{nodes::landmark, stated::check_stated, takeover::stale};
@@ -27,6 +28,7 @@ use crate::{
     log_time::{LogTimes, Rewind},
     meta::Meta,
     part::part,
+    tagged::TaggedMap,
 };
 
 mod anchors;
@@ -39,15 +41,45 @@ mod paths;
 mod reports;
 mod restore;
 mod stated;
+mod tags;
 mod takeover;
 
-/// The most clusters that a mesh admits, counting those that are invited.
-pub const MAX_CLUSTERS: usize = 2_000;
+/// The most clusters that a mesh admits, counting those that are invited: the largest benchmark's sites, and their clouds.
+pub const MAX_CLUSTERS: usize = 10_100;
+
+/// The limit on clusters at the mesh's feature level.
+pub(crate) fn max_clusters(meta: &Meta) -> usize {
+    match meta.supports(Feature::LargeMeshes) {
+        true => MAX_CLUSTERS,
+        false => 2_000,
+    }
+}
+
+/// The clusters that a copy of the state covers.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub enum Extent {
+    #[default]
+    Mesh,
+    Clusters(BTreeSet<Name>),
+}
+
+impl Extent {
+    /// The entries of a map that are within it.
+    pub(crate) fn of<'a, V>(&self, all: &'a BTreeMap<Name, V>) -> Vec<(&'a Name, &'a V)> {
+        match self {
+            Self::Mesh => all.iter().collect(),
+            Self::Clusters(names) if names.len() > all.len() => {
+                all.iter().filter(|it| names.contains(it.0)).collect()
+            }
+            Self::Clusters(names) => names.iter().filter_map(|it| all.get_key_value(it)).collect(),
+        }
+    }
+}
 
 part! {
     /// The clusters, their nodes, and the paths between them.
     pub struct Clusters {
-        clusters: BTreeMap<Name, Cluster>,
+        clusters: TaggedMap<Name, Cluster>,
         /// The facts that an admin has stated, by cluster; without empty entries.
         stated: BTreeMap<Name, StatedFacts>,
         /// The pairs of clusters without a direct path.
@@ -57,7 +89,7 @@ part! {
         /// `None` while every cluster measures to every other.
         anchors: Option<Arc<Anchors>>,
     }
-    deref clusters: BTreeMap<Name, Cluster>;
+    deref clusters: TaggedMap<Name, Cluster>;
 }
 
 impl LogTimes for Clusters {
@@ -100,6 +132,33 @@ impl Clusters {
 }
 
 impl Clusters {
+    pub(crate) fn retag(&mut self) {
+        self.clusters.retag();
+    }
+
+    /// The names of the clusters that may have a tag.
+    fn names_tagged(&self, tag: ClusterTag) -> Vec<Name> {
+        self.tagged(tag).map(|it| it.0.clone()).collect()
+    }
+
+    /// The clusters that are lost, each with the log time of its loss.
+    pub fn lost(&self) -> impl Iterator<Item = (&Name, u64)> {
+        (self.tagged(ClusterTag::Lost)).filter_map(|(name, it)| match it.state {
+            ClusterState::Lost { since_ms } => Some((name, since_ms)),
+            ClusterState::Ready => None,
+        })
+    }
+
+    /// The clusters with a node that has no direct path to one of these nodes.
+    pub(crate) fn missing(&self, numbers: impl Iterator<Item = u32>) -> BTreeSet<&Name> {
+        let each = numbers.flat_map(|number| {
+            let misses = move |it: &Node| it.report.paths.contains_key(&number);
+            let all = self.tagged(ClusterTag::Misses(number));
+            all.filter(move |(_, it)| it.nodes.values().any(misses))
+        });
+        each.map(|it| it.0).collect()
+    }
+
     pub fn nodes_in(&self, cluster: &Name) -> impl Iterator<Item = &Node> + Clone + use<'_> {
         self.clusters
             .get(cluster)

@@ -43,5 +43,6 @@ pub mod query;
 pub mod recovery;
 mod shared_codec;
 pub mod table;
+pub mod tagged;
 pub mod template;
 pub mod volumes;

@@ -33,6 +33,19 @@ pub enum ObjectKey {
     Node(Name, Atom),
 }
 
+impl ObjectKey {
+    /// The application that it belongs to.
+    #[must_use]
+    pub fn application(&self) -> Option<AppName> {
+        match self {
+            Self::Application(name) => Some(name.clone()),
+            Self::Service(name) => Some(name.app()),
+            Self::Binding(slot, _) | Self::Migration(slot) => Some(slot.service.app()),
+            Self::Cluster(_) | Self::Node(..) => None,
+        }
+    }
+}
+
 impl fmt::Display for ObjectKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -52,8 +65,8 @@ pub(crate) enum Change {
     Object(ObjectKey),
     Tables,
     Facts,
-    Standing,
-    Records,
+    Standing(Name),
+    Record(AppName),
     Everything,
     Application(AppName),
     Service(ServiceName, Touch),
@@ -106,10 +119,10 @@ impl Marks {
     }
 
     fn add(&mut self, change: Change) {
-        use Change::{Facts, Object, Records, Standing, Tables};
+        use Change::{Facts, Object, Record, Standing, Tables};
         self.outdates_index |= !matches!(
             change,
-            Object(_) | Tables | Facts | Standing | Records | Change::Spreading(_)
+            Object(_) | Tables | Facts | Standing(_) | Record(_) | Change::Spreading(_)
         );
         self.changes.push(change);
     }
@@ -129,14 +142,14 @@ impl Marks {
         self.add(Change::Facts);
     }
 
-    /// The set of usable clusters and nodes has changed.
-    pub(crate) fn touch_standing(&mut self) {
-        self.add(Change::Standing);
+    /// A cluster, or one of its nodes or paths, has become usable or unusable.
+    pub(crate) fn touch_standing(&mut self, cluster: &Name) {
+        self.add(Change::Standing(cluster.clone()));
     }
 
     /// An application's record has changed.
-    pub(crate) fn touch_records(&mut self) {
-        self.add(Change::Records);
+    pub(crate) fn touch_record(&mut self, application: &AppName) {
+        self.add(Change::Record(application.clone()));
     }
 
     /// Has the index rebuilt, without advancing the revision of the tables.

@@ -23,8 +23,8 @@ use control_model::{
     },
 };
 use ipnet::Ipv4Net;
-pub use netmanager_table::{Backend, BackendState, Revision, Table};
-use netmanager_table::{Callers, HostPort, Mesh, Peer, Service, Vip};
+pub use netmanager_table::{Backend, BackendState, Revision, Service, Table};
+use netmanager_table::{Callers, HostPort, Mesh, Peer, Vip};
 
 use crate::{
     base::{Index, KnowledgeBase, peers},
@@ -84,6 +84,17 @@ pub fn project(kb: &KnowledgeBase, cluster: &Name, node: &str) -> Option<Table> 
         served: (kb.meta.supports(Feature::Admission))
             .then(|| served::on(kb, &index, cluster, node)),
         egress: None,
+    })
+}
+
+/// A service as all nodes of a cluster have it, without its callers. That is the whole truth only for a service whose
+/// [entry has changed](KnowledgeBase::entry_changed).
+#[must_use]
+pub fn entry(kb: &KnowledgeBase, cluster: &Name, name: &ServiceName) -> Option<Service> {
+    let with4 = kb.clusters.get(cluster)?.without_ipv4.is_none();
+    Some(Service {
+        callers: None,
+        ..service(kb, (name, cluster), &Access::default(), with4)?
     })
 }
 

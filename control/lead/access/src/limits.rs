@@ -34,9 +34,9 @@ use crate::{
 pub const REQUESTS: NonZeroU32 = NonZeroU32::new(5_000).unwrap();
 /// Invalid tokens per second and address.
 const MISTAKES: NonZeroU32 = NonZeroU32::new(5).unwrap();
-/// Connections per identity: an eighth of the listener's.
+/// Connections per identity.
 const CONNECTIONS: u32 = 512;
-/// Connections per address that have not presented a certificate yet: a sixteenth of the listener's. A thousand agents
+/// Connections per address that have not presented a certificate yet. A thousand agents
 /// behind one address that reconnect within five seconds need a few dozen.
 pub const STRANGERS: u32 = 256;
 /// Connections per address on the token listener, where no client presents a certificate: a quarter of the listener's.

@@ -78,11 +78,6 @@ mod volumes;
 const QUEUE: usize = 16;
 /// Number of changes that may follow a full report, however small it was.
 const CHANGED: usize = 1_000;
-/// Changes within this time are sent together.
-const COALESCE: Duration = Duration::from_millis(20);
-/// The least interval between a stream's rounds, per cluster of the mesh. Every entry wakes every stream, so this bounds
-/// their work together.
-const ROUND_INTERVAL_PER_CLUSTER: Duration = Duration::from_micros(250);
 /// An agent that is sent nothing gets a newer resume point only this often. In a large mesh the log always moves.
 const RESUME_POINT_INTERVAL: Duration = Duration::from_secs(60);
 /// Target rate of agent reconnections per second after a lead fails, as far as the lease allows.
@@ -160,7 +155,7 @@ async fn session(
     if lead.mode() == Mode::BelowFloor {
         return Err(unavailable(AskError::BelowFloor));
     }
-    let is_blank = hello.revision.is_none();
+    let (is_blank, protocol) = (hello.revision.is_none(), hello.protocol);
     // The take-over has begun its first session.
     hello.session = hello.session.or(hello.term);
     hello.facts.set_details(std::mem::take(&mut hello.details));
@@ -181,7 +176,7 @@ async fn session(
         .take_if(|it| clusters.start.may_have_lost(lead, cluster, it));
     let (mut welcome, mut sent) = register(lead, cluster, hello).await?;
     welcome.relays = clusters.has_relay.load(Ordering::Relaxed);
-    sent.is_blank_agent = is_blank;
+    (sent.is_blank_agent, sent.takes_patches) = (is_blank, protocol >= Protocol::OWN);
     let session = welcome.session;
     tracing::info!(%cluster, session, "an agent is connected to this lead");
     send(&outbound, ToAgent::Welcome(welcome)).await?;
@@ -376,32 +371,21 @@ pub(crate) fn new_session() -> u64 {
     RandomState::new().hash_one(0) >> (u64::BITS - SESSION_BITS)
 }
 
-fn round_interval(lead: &Lead) -> Duration {
-    let clusters = lead.replica.read(|base| base.clusters().len());
-    ROUND_INTERVAL_PER_CLUSTER * u32::try_from(clusters).unwrap_or(u32::MAX)
-}
-
-/// Waits for a stream's next round: until the replica has changed, and the last round is long enough ago.
-async fn next_round(lead: &Lead, applied: &mut watch::Receiver<u64>) -> Result<(), Status> {
-    let earliest = Instant::now() + round_interval(lead);
-    let ended = |_| Status::unavailable("the lead is stopping");
-    applied.changed().await.map_err(ended)?;
-    sleep_until(earliest.max(Instant::now() + COALESCE)).await;
-    Ok(())
+/// Waits for a stream's next round: until the replica [changes for its cluster](Lead::changes_for), or a resume point is due.
+async fn next_round(changes: &mut watch::Receiver<()>) {
+    // The lead keeps the sender for as long as there is a receiver.
+    let _ = timeout(RESUME_POINT_INTERVAL, changes.changed()).await;
 }
 
 /// Waits until the feature level, or the cluster's assignments or volumes, may differ from those at (level, log index).
 async fn orders_change(lead: &Lead, cluster: &Name, (level, index): (u32, u64)) {
-    let mut applied = lead.replica.watch();
+    let mut changes = lead.changes_for(cluster);
     let differs = |base: &KnowledgeBase| {
         base.meta().level() != level
             || base.meta().index() != index && base.orders_changed(cluster, index)
     };
     while !lead.replica.read(differs) {
-        if next_round(lead, &mut applied).await.is_err() {
-            // The lead is stopping, which ends the session.
-            return std::future::pending().await;
-        }
+        next_round(&mut changes).await;
     }
 }
 
@@ -618,7 +602,7 @@ async fn push(
     reached: &watch::Sender<Option<ResumePoint>>,
 ) -> Result<(), Status> {
     let lead = &clusters.lead;
-    let mut applied = lead.replica.watch();
+    let mut changes = lead.changes_for(cluster);
     // Stops would wait in the socket, and reach instances that the cluster is to keep when it returns.
     let checked = |message: ToAgent| {
         let is_order = matches!(message, ToAgent::Assignments(_));
@@ -647,7 +631,7 @@ async fn push(
     };
     let mut reached_at: Option<Instant> = None;
     loop {
-        applied.mark_unchanged();
+        changes.mark_unchanged();
         let urgent = lead.replica.read(|base| sent.begin(base, cluster));
         let mut has_sent = urgent.is_some();
         if let Some(orders) = urgent {
@@ -669,7 +653,9 @@ async fn push(
             reached.send_replace(sent.reached());
             reached_at = Some(Instant::now());
         }
-        next_round(lead, &mut applied).await?;
+        let earliest = Instant::now() + sent.pause();
+        next_round(&mut changes).await;
+        sleep_until(earliest).await;
     }
 }
 

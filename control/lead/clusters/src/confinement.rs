@@ -5,7 +5,6 @@
 //! are dropped and logged; the rest of the report is kept.
 
 use std::{
-    cell::LazyCell,
     collections::{BTreeMap, BTreeSet},
     net::{IpAddr, Ipv4Addr, Ipv6Addr},
 };
@@ -15,7 +14,7 @@ use control_model::{
     name::Name,
     report::{Phase, Report, TerminatingPod},
 };
-use control_state::{base::KnowledgeBase, meta::Mesh, query::relearning};
+use control_state::{base::KnowledgeBase, clusters::{ClusterTag, Node}, meta::Mesh, query::relearning};
 
 mod host;
 mod paths;
@@ -39,60 +38,69 @@ struct Owners<'a> {
 }
 
 impl<'a> Owners<'a> {
-    fn by(base: &'a KnowledgeBase, is_meant: impl Fn(&Name) -> bool) -> Self {
+    fn within(base: &'a KnowledgeBase, cluster: &'a Name) -> Self {
         let mut held = Self::default();
-        for (cluster, known) in base.clusters().iter().filter(|(name, _)| is_meant(name)) {
-            for (name, node) in &known.nodes {
-                let whose = (cluster, name.as_str());
-                if !node.report.public_key.is_empty() {
-                    held.keys.insert(&node.report.public_key, whose);
-                }
-                held.numbers.insert(node.number, whose);
-                held.blocks
-                    .extend(node.blocks4.keys().map(|block| (*block, whose)));
+        for (name, node) in (base.clusters().get(cluster).iter()).flat_map(|it| &it.nodes) {
+            let whose = (cluster, name.as_str());
+            if !node.report.public_key.is_empty() {
+                held.keys.insert(&node.report.public_key, whose);
             }
+            held.numbers.insert(node.number, whose);
+            held.blocks
+                .extend(node.blocks4.keys().map(|block| (*block, whose)));
         }
         held
     }
 }
 
-struct Claims<'a, F: FnOnce() -> Owners<'a>> {
+struct Claims<'a> {
+    base: &'a KnowledgeBase,
     mesh: Option<&'a Mesh>,
     cluster: &'a Name,
     own: Owners<'a>,
-    /// Built lazily: the mesh is large, and honest reports do not need it.
-    others: LazyCell<Owners<'a>, F>,
 }
 
-impl<'a, F: FnOnce() -> Owners<'a>> Claims<'a, F> {
+impl<'a> Claims<'a> {
+    /// The node of another cluster that has what `tag` stands for.
+    fn other(&self, tag: ClusterTag, has_it: impl Fn(&Node) -> bool) -> Option<Holder<'a>> {
+        let others = self.base.clusters().tagged(tag);
+        others.filter(|it| it.0 != self.cluster).find_map(|(cluster, known)| {
+            let (name, _) = known.nodes.iter().find(|it| has_it(it.1))?;
+            Some((cluster, name.as_str()))
+        })
+    }
+
     /// Whether `node` may have a public key. A node that the cluster does not list any more has left its key to others.
     fn key(&self, node: &str, key: &str, is_listed: impl Fn(&str) -> bool) -> Result<(), String> {
-        let own = self.own.keys.get(key);
+        if key.is_empty() {
+            return Ok(());
+        }
+        let own = self.own.keys.get(key).copied();
         let own = own.filter(|(_, holder)| is_listed(holder));
-        let holder = own.or_else(|| self.others.keys.get(key));
+        let holder = own.or_else(|| self.other(ClusterTag::key(key), |it| it.report.public_key == key));
         self.free(node, "the public key", holder)
     }
 
     fn addr6(&self, node: &str, addr6: Ipv6Addr) -> Result<(), String> {
         let number = self.mesh.and_then(|mesh| mesh.node_of(addr6));
         let number = number.ok_or_else(|| foreign(addr6.into()))?;
-        let own = self.own.numbers.get(&number);
-        let holder = own.or_else(|| self.others.numbers.get(&number));
-        self.free(node, &addr6.to_string(), holder)
+        let own = self.own.numbers.get(&number).copied();
+        let holder = own.or_else(|| self.other(ClusterTag::Node(number), |it| it.number == number));
+        self.free(node, addr6, holder)
     }
 
     fn addr4(&self, node: &str, addr4: Ipv4Addr) -> Result<(), String> {
         let block = self.mesh.and_then(|mesh| mesh.block_of(addr4));
         let block = block.ok_or_else(|| foreign(addr4.into()))?;
-        let own = self.own.blocks.get(&block);
-        let holder = own.or_else(|| self.others.blocks.get(&block));
-        self.free(node, &addr4.to_string(), holder)
+        let own = self.own.blocks.get(&block).copied();
+        let holder = own.or_else(|| self.other(ClusterTag::Block(block), |it| it.blocks4.contains_key(&block)));
+        self.free(node, addr4, holder)
     }
 
     /// Unowned values may be claimed: a restore forgets later allocations.
-    fn free(&self, node: &str, what: &str, holder: Option<&Holder<'_>>) -> Result<(), String> {
+    fn free(&self, node: &str, what: impl std::fmt::Display, holder: Option<Holder<'_>>) -> Result<(), String> {
         match holder {
-            Some((cluster, other)) if (*cluster, *other) != (self.cluster, node) => {
+            Some((cluster, other)) if (cluster, other) != (self.cluster, node) => {
                 Err(format!("{what} of node {other} of cluster {cluster}"))
             }
             _ => Ok(()),
@@ -124,8 +132,8 @@ pub(crate) fn confine(base: &KnowledgeBase, cluster: &Name, report: &mut Report)
     let claims = Claims {
         mesh: base.meta().mesh(),
         cluster,
-        own: Owners::by(base, |name| name == cluster),
-        others: LazyCell::new(|| Owners::by(base, |name| name != cluster)),
+        base,
+        own: Owners::within(base, cluster),
     };
     let mut left_out = Vec::new();
     let listed: BTreeSet<String> = report.nodes.keys().cloned().collect();

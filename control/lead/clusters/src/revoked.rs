@@ -1,6 +1,6 @@
 //! Propagates revocations from the Knowledge Base to the listeners, the agents and the relays.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, sync::{Arc, Weak}, time::Duration};
 
 use control_api::announce;
 use control_model::name::Name;
@@ -43,7 +43,9 @@ impl Revocations {
 /// Caches the revocations that concern an agent: those of leads and relays, of its nodes, and of its own earlier certificates.
 #[derive(Debug, Default)]
 pub(crate) struct RevocationFilter {
-    looked_at: Option<Revocations>,
+    /// Weak, because each stream may have seen another version.
+    holders: Weak<BTreeMap<String, u64>>,
+    certificates: Weak<BTreeMap<String, String>>,
     found: ClusterRevocations,
 }
 
@@ -76,7 +78,9 @@ impl ClusterRevocations {
 impl RevocationFilter {
     pub(crate) fn look(&mut self, base: &KnowledgeBase, cluster: &Name) -> &ClusterRevocations {
         let known = Revocations::of(base);
-        if self.looked_at.as_ref().is_none_or(|last| !last.is(&known)) {
+        if self.holders.as_ptr() != Arc::as_ptr(&known.holders)
+            || self.certificates.as_ptr() != Arc::as_ptr(&known.certificates)
+        {
             let mesh = base.meta().mesh().map_or("", |mesh| &mesh.name);
             let leads = format!("weft://{mesh}/lead/");
             let relays = format!("weft://{mesh}/relay/");
@@ -88,8 +92,16 @@ impl RevocationFilter {
                         .iter()
                         .any(|it| holder.starts_with(*it))
             };
-            self.found = ClusterRevocations::new(known.where_holder(concerns), &agent);
-            self.looked_at = Some(known);
+            // Every cluster that has joined is among the holders.
+            let holders = [&leads, &relays, &nodes, &agent].into_iter().flat_map(|it| {
+                let from = known.holders.range::<String, _>(it..);
+                from.take_while(|it| concerns(it.0))
+            });
+            let holders = holders.map(|it| (it.0.clone(), *it.1)).collect();
+            let revoked = Revoked::of(&holders, &known.certificates, concerns);
+            self.found = ClusterRevocations::new(revoked, &agent);
+            self.holders = Arc::downgrade(&known.holders);
+            self.certificates = Arc::downgrade(&known.certificates);
         }
         &self.found
     }

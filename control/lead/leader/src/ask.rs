@@ -9,9 +9,9 @@ use std::{
     time::Duration,
 };
 
-use control_model::name::Name;
+use control_model::{feature::Feature, name::Name};
 use control_raft::{CommitNotice, Done, Ended, Member, PostError, ProposeError};
-use control_state::{clusters::ClusterState, command::Command, mode::Mode};
+use control_state::{base::KnowledgeBase, clusters::ClusterState, command::Command, mode::Mode};
 use futures::future::BoxFuture;
 use netmanager_api::conditions::Conditions;
 use tokio::time::{Instant, timeout};
@@ -90,11 +90,17 @@ impl Lead {
         leader: &Member,
         ask: &Ask,
     ) -> Result<Result<Answer, AskError>, PostError> {
+        let is_large = |base: &KnowledgeBase| {
+            base.clusters().anchors().is_some() && base.meta().supports(Feature::LargeMeshes)
+        };
         match ask {
             Ask::Propose(_) | Ask::Settle(_) if ask.can_batch() => {
                 Ok(self.leader_client.forward(leader, ask).await)
             }
             Ask::Planned { index } => Ok(self.leader_client.planned(leader, *index).await),
+            _ if ask.is_routine() && self.replica.read(is_large) => {
+                Ok(self.leader_client.routine(leader, ask.clone()).await)
+            }
             _ => self.post_ask(leader, ask).await,
         }
     }
@@ -155,13 +161,11 @@ impl Lead {
                 Ok(Answer::Settled(done, shown.flatten()))
             }
             Ask::ReadIndex => self.read_index().await.map(Answer::Index),
-            Ask::Renew {
-                cluster,
-                session,
-                round_trip_ms,
-            } => self
-                .renew(cluster, session, round_trip_ms)
-                .map(|()| Answer::Renewed),
+            Ask::Renew { .. } | Ask::Exchange { .. } => self.answer_routine(ask),
+            Ask::Many(asks) => {
+                let answers = asks.into_iter().map(|it| self.answer_routine(it));
+                Ok(Answer::Many(answers.collect()))
+            }
             Ask::Silence { cluster, session } => {
                 let term = self.group.see(|standing| standing.term());
                 Ok(Answer::Silence(self.leases().silence(
@@ -170,14 +174,6 @@ impl Lead {
                     Instant::now(),
                 )))
             }
-            Ask::Exchange {
-                cluster,
-                session,
-                conditions,
-                wanted,
-            } => self
-                .exchange((cluster, session), conditions, wanted.as_ref())
-                .map(Answer::Conditions),
             Ask::Planned { index } => self.planned(index).await.map(Answer::Index),
             Ask::Seats => {
                 self.confirm().await?;
@@ -191,6 +187,27 @@ impl Lead {
             } => self.admit(name, address, replaces).await,
             Ask::Dismiss { name } => self.dismiss(&name).await,
             Ask::HandOver { name } => self.hand_over(name).await.map(Answer::Leader),
+        }
+    }
+
+    fn answer_routine(&self, ask: Ask) -> Result<Answer, AskError> {
+        match ask {
+            Ask::Renew {
+                cluster,
+                session,
+                round_trip_ms,
+            } => self
+                .renew(cluster, session, round_trip_ms)
+                .map(|()| Answer::Renewed),
+            Ask::Exchange {
+                cluster,
+                session,
+                conditions,
+                wanted,
+            } => self
+                .exchange((cluster, session), conditions, wanted.as_ref())
+                .map(Answer::Conditions),
+            _ => Err(ProposeError::Stopped.into()),
         }
     }
 

@@ -170,7 +170,11 @@ async fn decide(
             ..Part::default()
         });
     };
-    declare_lost(lead, lease_ms).await?;
+    let term = lead.group.see(|standing| standing.term());
+    let is_due = lead.leases().are_due(term, Instant::now());
+    if is_due {
+        declare_lost(lead, lease_ms).await?;
+    }
     if let Some(ends_ms) = lead.replica.read(|base| {
         base.recovery()
             .relearning_ends_ms(base.meta(), base.clusters(), base.declared())
@@ -181,14 +185,16 @@ async fn decide(
             ..Part::default()
         });
     }
-    let paused = lead.replica.read(|base| failover(base, lease_ms));
-    note(alarm, paused);
+    // That reads all lost clusters, and only `declare_lost` adds any.
+    if is_due {
+        note(alarm, lead.replica.read(|base| failover(base, lease_ms)));
+    }
     let (measurements, optimisation) = match lead.planning_measurements() {
         Some(measurements) => (measurements, Optimisation::Run),
         None => (lead.measurements(), Optimisation::Paused),
     };
     let inputs = Inputs {
-        failover: paused,
+        failover: *alarm,
         optimisation,
         deadlines: lead.leases().instance_deadlines(Instant::now()),
         ..Inputs::default()

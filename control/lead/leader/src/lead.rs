@@ -47,6 +47,7 @@ pub struct Lead {
     pub(crate) introduced: Vec<Member>,
     pub group: Group,
     pub replica: Arc<Replica>,
+    pub(crate) wakeups: crate::wakeups::Wakeups,
     pub(crate) proposer: Proposer,
     pub(crate) network: Network,
     pub(crate) leader_client: LeaderClient,

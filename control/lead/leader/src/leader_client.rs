@@ -1,10 +1,12 @@
 //! Forwards changes to the leader through one queue, batching those that arrive together.
 //!
-//! Only changes with idempotency keys are batched, because they are resent if the answer is lost.
+//! Only changes with idempotency keys are batched, because they are resent if the answer is lost. The agents' routine asks have a queue of
+//! their own.
 
 use std::{
     collections::BTreeMap,
     sync::{Mutex, PoisonError},
+    time::Duration,
 };
 
 use control_raft::{BatchSize, Group, Member, Network, ProposeError, QUEUE, gather, share};
@@ -20,6 +22,11 @@ use tokio::{
 
 use crate::request::{ASK, Answer, Ask, AskError, limit_for};
 
+/// Routine asks wait this long for others, up to this number.
+const ROUTINE_GATHER: Duration = Duration::from_millis(20);
+const ROUTINE_BATCH: usize = 512;
+
+type Routine = (Member, Ask, oneshot::Sender<Reply>);
 type Reply = Result<Answer, AskError>;
 type SharedReply = Shared<BoxFuture<'static, Reply>>;
 
@@ -38,6 +45,7 @@ struct Job {
 pub(crate) struct LeaderClient {
     network: Network,
     jobs: mpsc::Sender<Job>,
+    routines: mpsc::Sender<Routine>,
     /// [`Ask::Planned`] requests in flight. The members of a batch share one, so that a slow plan does not exhaust the
     /// HTTP/2 streams to the leader.
     planned: PlanRequests,
@@ -47,12 +55,24 @@ impl LeaderClient {
     /// Returns the client and the task that drives it.
     pub(crate) fn new(network: Network, group: Group) -> (Self, impl Future<Output = ()> + Send) {
         let (jobs, queue) = mpsc::channel(QUEUE);
+        let (routines, routine_queue) = mpsc::channel(QUEUE);
         let leader_client = Self {
+            routines,
             network: network.clone(),
             jobs,
             planned: Mutex::default(),
         };
-        (leader_client, run((network, group), queue))
+        let routines = run_routines(network.clone(), routine_queue);
+        let both = futures::future::join(run((network, group), queue), routines);
+        (leader_client, both.map(drop))
+    }
+
+    /// Queues a [routine](Ask::is_routine) ask.
+    pub(crate) async fn routine(&self, leader: &Member, ask: Ask) -> Reply {
+        let (reply, answer) = oneshot::channel();
+        let sent = self.routines.send((leader.clone(), ask, reply)).await;
+        sent.map_err(|_| ProposeError::Stopped)?;
+        answer.await.map_err(|_| ProposeError::Stopped)?
     }
 
     /// Queues the commands of `ask`. Their batch waits for the control loop if any of its members does.
@@ -110,6 +130,35 @@ async fn run((network, group): (Network, Group), mut queue: mpsc::Receiver<Job>)
             }
             Some(_) = under_way.join_next() => {}
         }
+    }
+}
+
+async fn run_routines(network: Network, mut queue: mpsc::Receiver<Routine>) {
+    let mut under_way = JoinSet::new();
+    while let Some(first) = queue.recv().await {
+        while under_way.try_join_next().is_some() {}
+        if queue.len() < ROUTINE_BATCH {
+            tokio::time::sleep(ROUTINE_GATHER).await;
+        }
+        let more = std::iter::from_fn(|| queue.try_recv().ok()).take(ROUTINE_BATCH);
+        let (mut leader, mut asks, mut replies) = (first.0, vec![first.1], vec![first.2]);
+        for routine in more {
+            leader = routine.0;
+            asks.push(routine.1);
+            replies.push(routine.2);
+        }
+        let network = network.clone();
+        under_way.spawn(async move {
+            let answers = match ask(&network, &leader, Ask::Many(asks), BatchSize::default()).await {
+                Ok(Answer::Many(answers)) => answers,
+                Ok(_) => Vec::new(),
+                Err(error) => vec![Err(error); replies.len()],
+            };
+            for (reply, answer) in replies.into_iter().zip(answers) {
+                // An asker that went away needs no answer.
+                let _ = reply.send(answer);
+            }
+        });
     }
 }
 

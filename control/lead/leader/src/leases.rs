@@ -13,7 +13,7 @@ use std::{
     time::Duration,
 };
 
-use control_model::name::Name;
+use control_model::{name::Name, placement::SMALL_MESH};
 use control_planner::plan::{Deadlines, Failover, stationary_clusters};
 use control_state::{base::KnowledgeBase, clusters::ClusterState};
 use netmanager_api::round_trip::{MAX_ALLOWANCE, allowance};
@@ -21,6 +21,11 @@ use tokio::time::Instant;
 
 /// The time in which agents find a new leader and report to it, unless the lease is shorter.
 const RECONNECT_TIME: Duration = Duration::from_secs(10);
+/// A new leader waits this much longer for each cluster. Thousands of agents may have to reconnect, and take their turns.
+const RECONNECT_TIME_PER_CLUSTER: Duration = Duration::from_millis(2);
+/// The least time between two checks of all leases, and its upper bound.
+const CHECK_PAUSE_PER_CLUSTER: Duration = Duration::from_micros(100);
+const MAX_CHECK_PAUSE: Duration = Duration::from_millis(450);
 
 /// The deadlines of the clusters.
 #[derive(Debug, Default)]
@@ -66,6 +71,12 @@ impl Leases {
         oldest.map_or(Duration::ZERO, |at| now.saturating_duration_since(*at))
     }
 
+    /// True if it is time to look for [expired](Self::expired) leases, which reads them all.
+    pub(crate) fn are_due(&self, term: u64, now: Instant) -> bool {
+        let pause = (CHECK_PAUSE_PER_CLUSTER * self.renewed.len() as u32).min(MAX_CHECK_PAUSE);
+        term != self.term || self.checked.is_none_or(|it| now >= it + pause)
+    }
+
     /// The clusters of `ready` that were silent for a whole lease, as the leader of `term`.
     pub(crate) fn expired(
         &mut self,
@@ -75,9 +86,12 @@ impl Leases {
         now: Instant,
     ) -> Vec<(Name, u64)> {
         let slept = self.checked.is_none_or(|last| now - last > lease / 2);
+        let mut start = now;
         if slept || term != self.term {
             self.renewed.clear();
-            self.informed_at = Some(now + lease.min(RECONNECT_TIME));
+            // A few agents need no turns.
+            start += RECONNECT_TIME_PER_CLUSTER * ready.len().saturating_sub(SMALL_MESH) as u32;
+            self.informed_at = Some(start + lease.min(RECONNECT_TIME));
         }
         self.term = term;
         self.checked = Some(now);
@@ -86,7 +100,7 @@ impl Leases {
         self.allowances
             .retain(|key, _| self.renewed.contains_key(key));
         for key in &ready {
-            self.renewed.entry(key.clone()).or_insert(now);
+            self.renewed.entry(key.clone()).or_insert(start);
         }
         self.renewed
             .iter()
@@ -108,13 +122,7 @@ pub(crate) fn ready(base: &KnowledgeBase) -> Vec<(Name, u64)> {
 /// Whether lost clusters' instances are bound elsewhere: not those of more than a third of the clusters (and not merely one)
 /// that vanished within one lease and are still gone. Then it is more likely that the leads are cut off than that all of them died.
 pub fn failover(base: &KnowledgeBase, lease_ms: u64) -> Failover {
-    let lost = base
-        .clusters()
-        .iter()
-        .filter_map(|(name, cluster)| match cluster.state {
-            ClusterState::Ready => None,
-            ClusterState::Lost { since_ms } => Some((since_ms, name)),
-        });
+    let lost = base.clusters().lost().map(|(name, since_ms)| (since_ms, name));
     let stationary = LazyCell::new(|| stationary_clusters(base));
     let is_stationary = |name: &Name| stationary.contains(name);
     let others = LazyCell::new(|| {
@@ -140,10 +148,18 @@ fn pause(
 ) -> Failover {
     lost.sort_unstable();
     let is_many = |count: usize, of: usize| count >= 2 && count * 3 > of;
+    // The number of clusters that are not stationary before each.
+    let movable_before = LazyCell::new(|| {
+        let counts = lost.iter().scan(0, |count, it| {
+            *count += usize::from(!is_stationary(it.1));
+            Some(*count)
+        });
+        Vec::from_iter([0].into_iter().chain(counts))
+    });
     let last = (0..lost.len()).rev().find(|end| {
         let begin = lost.partition_point(|it| it.0 < lost[*end].0.saturating_sub(lease_ms));
         let together = &lost[begin..=*end];
-        let movable = || together.iter().filter(|it| !is_stationary(it.1)).count();
+        let movable = || movable_before[*end + 1] - movable_before[begin];
         is_many(together.len(), all)
             && (together.len() * 3 > all * 2 || is_many(movable(), not_stationary()))
     });

@@ -16,6 +16,7 @@ mod drain;
 #[cfg(test)]
 mod fixture;
 pub mod founders;
+pub mod health;
 mod input_sync;
 pub mod join;
 mod lead;
@@ -34,5 +35,6 @@ mod request;
 mod timekeeper;
 mod usage;
 mod usage_state;
+mod wakeups;
 
 pub use crate::{lead::Lead, rendezvous::Rendezvous, usage::Observations, usage_state::Live};

@@ -105,6 +105,7 @@ pub async fn start(
         .collect();
     let lead = Arc::new(Lead {
         introduced,
+        wakeups: Default::default(),
         name: settings.name,
         id,
         group,
@@ -143,6 +144,7 @@ pub async fn start(
     tasks.spawn(until(shutdown.clone(), reachability::run(lead.clone())));
     tasks.spawn(until(shutdown.clone(), proposing));
     tasks.spawn(until(shutdown.clone(), carrying));
+    tasks.spawn(until(shutdown.clone(), crate::wakeups::run(lead.clone())));
     tasks.spawn(until(shutdown.clone(), pace.beat(lead.group.clone())));
     tasks.spawn(until(shutdown.clone(), election.run()));
     tasks.spawn(until(shutdown.clone(), members::steward(lead.clone())));

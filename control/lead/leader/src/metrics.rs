@@ -18,7 +18,6 @@ use std::{
 };
 
 use control_model::report::Phase;
-use control_planner::health::Judge;
 use control_raft::{DiskReserve, GroupStatus};
 use control_state::{
     base::KnowledgeBase, bindings::SlotBindings, clusters::ClusterState, query::offline,
@@ -133,22 +132,23 @@ impl Exporter {
         let committed = timeout(RAFT_STATUS_TIMEOUT, lead.group.committed()).await;
         let committed = committed.ok().flatten();
         let database = tokio::fs::metadata(&self.database).await;
-        // Read outside `see`: that blocks Raft, and this may wait for the replica.
-        let census = lead.replica.read(Census::of);
         let usage = UsageMetrics {
             booked: lead.usage.booked(),
             live: lead.usage.live(None),
         };
         let (observed, now_ms) = (lead.observations(), lead.log_now_ms());
-        let evidence = observed.evidence(Some(&usage.live));
-        let mut conditions = BTreeMap::new();
-        for it in lead
-            .replica
-            .read(|base| Judge::of_mesh(base, evidence, now_ms).services())
-        {
-            let labels = [it.condition.code.name(), it.condition.severity.name()];
-            *conditions.entry(labels).or_default() += 1;
-        }
+        let (replica, live) = (lead.replica.clone(), usage.live.clone());
+        let counted = lead.workers.work(move || {
+            let mut conditions = BTreeMap::new();
+            for it in crate::health::judge(&replica, None, &observed.evidence(Some(&live)), now_ms) {
+                let labels = [it.condition.code.name(), it.condition.severity.name()];
+                *conditions.entry(labels).or_default() += 1;
+            }
+            (replica.read(Census::of), conditions)
+        });
+        let Some((census, conditions)) = counted.await else {
+            return String::new();
+        };
         let known = lead.group.see(|standing| Gauges {
             leads: standing.leads(),
             term: standing.term(),

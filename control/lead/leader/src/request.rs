@@ -65,9 +65,16 @@ pub enum Ask {
     Dismiss { name: String },
     /// Transfer the leadership, if the named lead has it or none is named.
     HandOver { name: Option<String> },
+    /// Several [routine](Self::is_routine) asks; from [`LargeMeshes`](control_model::feature::Feature::LargeMeshes) on.
+    Many(Vec<Self>),
 }
 
 impl Ask {
+    /// True for those that every agent causes again and again. They change nothing in the log.
+    pub(crate) const fn is_routine(&self) -> bool {
+        matches!(self, Self::Renew { .. } | Self::Exchange { .. })
+    }
+
     /// True if a retry could apply a change twice.
     pub(crate) fn counts_twice(&self) -> bool {
         let is_keyed = |command: &Command| matches!(command, Command::Once(_));
@@ -124,6 +131,7 @@ pub enum Answer {
     Seat(Option<(u64, Member)>),
     /// The name of the leader after a hand-over.
     Leader(String),
+    Many(Vec<Result<Self, AskError>>),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]

@@ -259,6 +259,10 @@ impl TestAgent {
                     self.reached = reached;
                 }
                 ToAgent::Tables(tables) => self.tables.extend(tables),
+                ToAgent::Patch(patch) => {
+                    let tables = patch.apply(|node| self.tables.get(node));
+                    self.tables.extend(tables);
+                }
                 ToAgent::Assignments(assignments) => self.assignments = assignments,
                 ToAgent::Conditions(conditions) => self.conditions = conditions,
                 ToAgent::Call(call) => self.calls.push(call),

@@ -71,7 +71,8 @@ impl LeadClient<'_> {
         {
             return Ok(answer);
         }
-        self.get(&format!("{path}?consistent=false")).await
+        let separator = if path.contains('?') { '&' } else { '?' };
+        self.get(&format!("{path}{separator}consistent=false")).await
     }
 
     /// The rollouts that may wait for a container runtime.
@@ -132,7 +133,7 @@ fn now_ms() -> u64 {
 pub(super) async fn snapshot<'a>(
     leads: &Leads,
     auth: &'a anyhow::Result<RequestAuth>,
-    timeout: Duration,
+    (timeout, selector): (Duration, Option<&weft_explain::select::Selector>),
 ) -> (Snapshot, Option<LeadClient<'a>>) {
     let mut snapshot = Snapshot {
         now_ms: now_ms(),
@@ -175,8 +176,9 @@ pub(super) async fn snapshot<'a>(
         client.read("/v1/leads"),
         client.read("/v1/clusters"),
         client.read("/v1/nodes"),
-        client.read("/v1/services"),
-        client.read("/v1/loads"),
+        // A selector finds the services of its clusters among all.
+        client.read(selector.map_or("/v1/services?notable=true", |_| "/v1/services")),
+        client.read("/v1/loads?notable=true"),
         client.read("/v1/losses"),
         client.read("/v1/drops"),
         client.read("/v1/problems"),

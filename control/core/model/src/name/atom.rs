@@ -22,7 +22,24 @@ use serde::{Deserialize, Serialize, Serializer};
 /// A mesh names the same few things everywhere, and a lead keeps them by the million.
 #[derive(Clone, Deserialize)]
 #[serde(from = "String")]
-pub struct Atom(Arc<String>);
+pub struct Atom(Arc<Text>);
+
+struct Text {
+    /// The first bytes as a number, padded with zeros. It decides most comparisons.
+    rank: u128,
+    bytes: Box<str>,
+}
+
+impl Text {
+    fn new(text: &str) -> Self {
+        let mut first = [0; size_of::<u128>()];
+        (first.iter_mut().zip(text.bytes())).for_each(|(to, byte)| *to = byte);
+        Self {
+            rank: u128::from_be_bytes(first),
+            bytes: text.into(),
+        }
+    }
+}
 
 /// The intern table.
 static TEXTS: LazyLock<Mutex<InternTable>> = LazyLock::new(Mutex::default);
@@ -46,7 +63,7 @@ impl InternTable {
             self.known.retain(|atom| Arc::strong_count(&atom.0) > 1);
             self.room = 2 * self.known.len().max(FEW);
         }
-        let new = Atom(Arc::new(text.to_owned()));
+        let new = Atom(Arc::new(Text::new(text)));
         self.known.insert(new.clone());
         new
     }
@@ -55,7 +72,7 @@ impl InternTable {
 impl Atom {
     #[must_use]
     pub fn as_str(&self) -> &str {
-        &self.0
+        &self.0.bytes
     }
 }
 
@@ -79,6 +96,7 @@ impl From<String> for Atom {
 }
 
 impl PartialEq for Atom {
+    #[inline]
     fn eq(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.0, &other.0)
     }
@@ -87,10 +105,11 @@ impl PartialEq for Atom {
 impl Eq for Atom {}
 
 impl Ord for Atom {
+    #[inline]
     fn cmp(&self, other: &Self) -> Ordering {
         match self == other {
             true => Ordering::Equal,
-            false => (**self).cmp(&**other),
+            false => (self.0.rank.cmp(&other.0.rank)).then_with(|| (**self).cmp(&**other)),
         }
     }
 }
@@ -105,7 +124,7 @@ impl Deref for Atom {
     type Target = str;
 
     fn deref(&self) -> &str {
-        &self.0
+        &self.0.bytes
     }
 }
 

@@ -249,12 +249,14 @@ impl Observer<'_> {
     fn services(&mut self) {
         // A move has an event of its own.
         let kb = self.kb;
-        for (name, service) in kb
-            .applications()
-            .services()
-            .iter()
-            .filter(|(it, _)| !slots::activity(kb, &it.slot(0)).is_mover())
-        {
+        for (name, service) in kb.applications().services() {
+            let scalings = service.scalings.as_deref().into_iter().flatten();
+            let times = scalings.map(|it| it.at_ms).chain([service.versions.since_ms]);
+            let times = times.chain(service.versions.earlier.iter().map(|it| it.since_ms));
+            let mut times = times.chain(service.completed.values().map(|it| it.at_ms));
+            if !times.any(|it| self.is_new(it)) || slots::activity(kb, &name.slot(0)).is_mover() {
+                continue;
+            }
             let event = |at_ms, reason, message: String| {
                 Event::new(Kind::Service, name, at_ms, reason, &message)
             };
@@ -358,7 +360,7 @@ impl Observer<'_> {
         let restored = self.restores();
         let is_move = |slot: &Slot, at_ms| !restored.contains(&(slot.clone(), at_ms));
         // The history has only the moves between clusters.
-        for (slot, it) in self.kb.bindings().migrations() {
+        for (slot, it) in self.kb.bindings().migrations().iter() {
             if it.from == it.to
                 && it.reason != Reason::Update
                 && self.is_new(it.state_since_ms)
@@ -417,8 +419,10 @@ impl Observer<'_> {
             .values()
             .flatten()
             .filter_map(|it| Some((it.epoch, it.stats.as_ref()?)));
-        let stats: BTreeMap<_, _> = stats.collect();
-        for (slot, bindings) in self.kb.bindings().iter() {
+        let has_restarts = |epoch: &u64, count| count > 0 || self.last.restarts.contains_key(epoch);
+        let stats = BTreeMap::from_iter(stats.filter(|it| has_restarts(&it.0, it.1.restarts)));
+        let is_needed = !stats.is_empty() || !self.last.restarts.is_empty();
+        for (slot, bindings) in self.kb.bindings().iter().take_while(|_| is_needed) {
             for (epoch, binding) in bindings.iter() {
                 // A count outlasts a missing report.
                 let known = self.last.restarts.get(epoch).copied().unwrap_or(0);

@@ -8,10 +8,12 @@ use control_model::{
 };
 use control_state::{
     base::KnowledgeBase,
-    eligibility::{Interrupt, PlacementState, View},
+    clusters::Extent,
+    eligibility::{Interrupt, PlacementState, View, clusters_in_reach, clusters_in_use, place_of},
 };
 
 use super::{breaches_in, explained};
+use crate::health::wanted_slots;
 
 /// The verdict on each cluster for one slot.
 pub type Verdicts = BTreeMap<Name, Verdict>;
@@ -28,11 +30,26 @@ pub struct Outlook {
 impl Outlook {
     #[must_use]
     pub fn of(kb: &KnowledgeBase, app: &AppName, now_ms: u64, measured: &Measurements) -> Self {
+        Self::within(kb, app, now_ms, measured, Extent::Mesh)
+    }
+
+    /// An outlook that evaluates only pending slots. Without any, it needs only the clusters in use.
+    #[must_use]
+    pub fn of_pending(kb: &KnowledgeBase, app: &AppName, now_ms: u64, measured: &Measurements) -> Self {
+        let mut slots = kb.applications().get(app).into_iter().flat_map(|it| wanted_slots(it));
+        let extent = match slots.all(|it| place_of(kb, &it).is_some()) {
+            true => clusters_in_use(kb, &[app], measured),
+            false => clusters_in_reach(kb, &[app], measured),
+        };
+        Self::within(kb, app, now_ms, measured, extent)
+    }
+
+    fn within(kb: &KnowledgeBase, app: &AppName, now_ms: u64, measured: &Measurements, extent: Extent) -> Self {
         let now_ms = now_ms.max(kb.meta().log_time_ms());
         Self {
             app: app.clone(),
-            excerpt: kb.excerpt([app].into_iter()),
-            places: PlacementState::measured_around(kb, now_ms, [app].into_iter(), measured),
+            excerpt: kb.excerpt_within([app].into_iter(), &extent),
+            places: PlacementState::within(kb, now_ms, &[app], measured, extent),
             now_ms,
         }
     }

@@ -19,6 +19,8 @@ use control_state::{
 
 /// The sites in one command. Every lead expands their members while it holds its state.
 const BATCH: usize = 32;
+/// Finding a command reads every site, so a larger fleet gets larger ones: at most this many update it.
+const COMMANDS: usize = 100;
 /// A blocked site is tried again after this time, since a quota or a port may have become free.
 const RETRY_MS: u64 = 300_000;
 
@@ -28,21 +30,22 @@ const DEPARTURES_MS: u64 = 24 * 3_600_000;
 /// At most one command for each fleet.
 pub(crate) fn follow(kb: &KnowledgeBase, now_ms: u64) -> Vec<Command> {
     let step = |fleet: &FleetState| {
+        let batch = BATCH.max(kb.clusters().len() / COMMANDS);
         let departures = fleets::departures(kb, fleet);
         let is_past = |it: Departed| now_ms >= it.last_ms.saturating_add(DEPARTURES_MS);
         // Time alone confirms nothing.
         if departures.unconfirmed.is_empty() && fleet.departed.is_some_and(is_past) {
             return Some(FleetStep::ForgetDepartures);
         }
-        let leaving = Vec::from_iter(departures.due.into_iter().take(BATCH).cloned());
+        let leaving = Vec::from_iter(departures.due.into_iter().take(batch).cloned());
         if !leaving.is_empty() {
             return Some(FleetStep::Remove(leaving));
         }
-        let updates = Vec::from_iter(due(kb, fleet, now_ms).take(BATCH));
+        let updates = Vec::from_iter(due(kb, fleet, now_ms).take(batch));
         if !updates.is_empty() {
             return Some(FleetStep::Update(updates));
         }
-        let checks = Vec::from_iter(super::checks::due(kb, fleet, now_ms).take(BATCH).cloned());
+        let checks = Vec::from_iter(super::checks::due(kb, fleet, now_ms).take(batch).cloned());
         (!checks.is_empty()).then_some(FleetStep::Check(checks))
     };
     let steps = kb

@@ -24,7 +24,7 @@ impl Judge<'_> {
         first.truncate(MAX_NAMED);
         first.retain(|(_, it)| !it.is_stuck());
         // A mass outage must leave most of the limit to the applications with another problem.
-        let explains_loss = self.scope.is_some() || self.explained.get() < MAX_EXPLAINED / 4;
+        let explains_loss = self.is_thorough || self.explained.get() < MAX_EXPLAINED / 4;
         let is_costly = |slot: &Slot, it: &Wait| match it.code {
             Code::Outdated | Code::Pending | Code::Refused | Code::Stopped => true,
             Code::ClusterLost => explains_loss,
@@ -35,7 +35,7 @@ impl Judge<'_> {
                 .is_some_and(|(_, it)| nodes::must_leave_node(self.kb, slot, it)),
             _ => false,
         };
-        if self.scope.is_none() && first.iter().any(|(slot, it)| is_costly(slot, it)) {
+        if !self.is_thorough && first.iter().any(|(slot, it)| is_costly(slot, it)) {
             if self.explained.get() >= MAX_EXPLAINED {
                 return;
             }
@@ -60,7 +60,7 @@ impl Judge<'_> {
 
     /// An outdated slot is stuck unless another slot's progress ends its delay.
     fn explain_delay(&self, slot: &Slot, wait: &mut Wait) {
-        let Some(delay) = update_delay(self.kb, self.view(), slot, self.now_ms) else {
+        let Some(delay) = update_delay(self.kb, &self.view_for(slot), slot, self.now_ms) else {
             return;
         };
         wait.reason = delay.to_string();
@@ -79,7 +79,7 @@ impl Judge<'_> {
 
     /// The reasons of all clusters, if none can take the slot.
     fn obstacles(&self, slot: &Slot) -> Option<String> {
-        let verdicts = verdicts(self.view(), slot);
+        let verdicts = verdicts(&self.view_for(slot), slot);
         let refused = verdicts.iter().map(|(cluster, verdict)| match verdict {
             Verdict::Refused(why) => Some((cluster.as_str(), why.as_slice())),
             Verdict::Eligible(_) => None,
@@ -103,7 +103,7 @@ impl Judge<'_> {
                 continue;
             };
             let mut reasons = self
-                .view()
+                .near_view()
                 .refusals(&slot, &live.cluster, Reservation::Already);
             reasons.retain(|it| {
                 !matches!(

@@ -2,13 +2,14 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    ops::Bound,
     sync::Arc,
 };
 
 use control_model::{
     facts::ClusterFacts,
     goal::{self, Grantee, Link, Tier},
-    name::{AppName, Name, ServiceName},
+    name::{AppName, Name, ServiceName, Slot},
     report::Phase,
     table::BindingState,
     usage::Rate,
@@ -115,6 +116,13 @@ impl Inventory {
     /// Takes linear time. `now_ms` is log time.
     #[must_use]
     pub fn of(kb: &KnowledgeBase, now_ms: u64) -> Self {
+        let mut inventory = Self::without_instances(kb, now_ms);
+        inventory.add_instances(kb, None, usize::MAX);
+        inventory
+    }
+
+    #[must_use]
+    pub fn without_instances(kb: &KnowledgeBase, now_ms: u64) -> Self {
         let mut inventory = Self {
             now_ms,
             applications: kb.applications().applications().clone(),
@@ -140,12 +148,19 @@ impl Inventory {
             let clusters = clusters.keys().cloned().collect();
             inventory.namespaces.insert(namespace.clone(), clusters);
         }
-        for (slot, bindings) in kb.bindings().iter() {
+        inventory
+    }
+
+    /// Adds the instances of `count` slots, from `first` on. Returns the next slot.
+    pub fn add_instances(&mut self, kb: &KnowledgeBase, first: Option<Slot>, count: usize) -> Option<Slot> {
+        let (now_ms, start) = (self.now_ms, first.map_or(Bound::Unbounded, Bound::Included));
+        let mut slots = kb.bindings().range((start, Bound::Unbounded));
+        for (slot, bindings) in slots.by_ref().take(count) {
             let optimised = kb.bindings().migration(slot);
             let optimised = optimised.filter(|it| it.reason == Reason::Goal);
-            let instances = inventory.instances.entry(slot.service.clone()).or_default();
+            let instances = self.instances.entry(slot.service.clone()).or_default();
             let namespace = slot.service.namespace.clone();
-            let clusters = inventory.namespaces.entry(namespace).or_default();
+            let clusters = self.namespaces.entry(namespace).or_default();
             for (epoch, binding) in bindings.iter().filter(|(_, it)| !it.has_ended()) {
                 clusters.insert(binding.cluster.clone());
                 let started_by = optimised.filter(|it| it.target == *epoch);
@@ -159,7 +174,7 @@ impl Inventory {
                 });
             }
         }
-        inventory
+        slots.next().map(|it| it.0.clone())
     }
 
     pub(crate) fn services(&self) -> impl Iterator<Item = (ServiceName, &goal::Service)> {

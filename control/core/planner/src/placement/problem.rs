@@ -491,10 +491,6 @@ impl<'v> Problem<'v> {
     }
 
     pub(super) fn route(&self, a: usize, b: usize) -> Route {
-        let Distances { count, routes, .. } = &*self.distances;
-        match a < *count && b < *count {
-            true => routes[a * count + b],
-            false => Route::Open,
-        }
+        self.distances.route(a, b)
     }
 }

@@ -14,7 +14,7 @@ use control_model::{
     name::{AppName, Name, ServiceName},
     placement::{SMALL_MESH, Scope, Site},
 };
-use control_state::eligibility::View;
+use control_state::{clusters::Extent, eligibility::View};
 
 use super::estimate::{Estimate, UNFIT};
 
@@ -64,7 +64,7 @@ impl Shortlist {
             .take(SMALL_MESH + 1)
             .map(|(it, _)| it.clone())
             .collect();
-        if ranked.len() > SMALL_MESH {
+        if ranked.len() > SMALL_MESH || *view.is.extent != Extent::Mesh {
             // An application of one site among a thousand needs no estimate.
             let goals = free.iter().filter(|it| it.is_of(app));
             let goals = goals.filter_map(|it| state.spec.services.get(&it.service));

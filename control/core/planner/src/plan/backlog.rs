@@ -13,7 +13,7 @@ use control_model::{
 use control_state::{
     applications::AppState,
     base::KnowledgeBase,
-    clusters::ClusterState,
+    clusters::ClusterTag,
     eligibility::{Growth, View},
     query::{
         data, fencing,
@@ -23,6 +23,7 @@ use control_state::{
 
 use super::{
     Inputs, Optimisation,
+    agenda::Agenda,
     batch::{Part, decision},
     cache::{InputVersions, PlanCache},
     claim, is_confined_to, is_given_up,
@@ -77,12 +78,17 @@ pub(super) fn rank<'a>(kb: &KnowledgeBase, app: &'a AppName) -> (Reverse<i32>, &
 #[must_use]
 pub fn lost_slots((kb, inputs, now_ms): (&KnowledgeBase, &Inputs, u64)) -> Vec<Slot> {
     let mut slots = Vec::new();
-    for (name, cluster) in kb.clusters().iter() {
-        if cluster.state == ClusterState::Ready || !is_given_up(kb, inputs.failover, name) {
+    let index = kb.index();
+    // A member never leaves its site, and sites are the clusters of which many are lost.
+    let hosts = match kb.clusters().most_tagged(ClusterTag::Lost) < index.unsited().len() {
+        true => Vec::from_iter(kb.clusters().lost().map(|it| it.0)),
+        false => Vec::from_iter(index.unsited().keys()),
+    };
+    for name in hosts {
+        if !kb.clusters().is_lost(name) || !is_given_up(kb, inputs.failover, name) {
             continue;
         }
-        let index = kb.index();
-        let services = index.within(name).into_iter();
+        let services = index.unsited().get(name).into_iter().flatten();
         let services = services.filter(|it| {
             !is_confined_to(kb, it, name) && tolerated_until_ms(kb, it, name, now_ms).is_none()
         });
@@ -116,6 +122,32 @@ impl PlanBacklog {
         Self::collect(state, known, left.collect(), limits)
     }
 
+    /// [`Self::scan`] among the applications of an agenda, from which it takes those at rest.
+    pub(super) fn scan_agenda(
+        state: (&KnowledgeBase, &Inputs, u64),
+        (tried, measurements): (&mut PlanCache, &Measurements),
+        (agenda, from): (&mut Agenda, Option<&AppName>),
+    ) -> Self {
+        let (kb, mut closed) = (state.0, Vec::new());
+        let open = agenda.from(kb, from).filter_map(|key @ (priority, app)| {
+            let known = kb.applications().get_key_value(app);
+            let known = known.filter(|(_, it)| it.spec.priority == priority.0);
+            let until_ms = known.map_or(Some(u64::MAX), |(app, it)| {
+                tried.rests_until_ms(app, &InputVersions::of(state, (app, it), measurements))
+            });
+            closed.extend(until_ms.map(|it| (key.clone(), it)));
+            known.filter(|_| until_ms.is_none()).map(|it| (it.0, &**it.1))
+        });
+        let backlog = Self::collect_sorted(state, (tried, measurements), open, Limits::PART);
+        for (key, until_ms) in closed {
+            if !kb.applications().contains_key(&key.1) {
+                tried.forget(&key.1);
+            }
+            agenda.close(key, until_ms);
+        }
+        backlog
+    }
+
     /// Collects the uncached applications of slots that fail over.
     pub(super) fn failover(
         state: (&KnowledgeBase, &Inputs, u64),
@@ -128,8 +160,8 @@ impl PlanBacklog {
         let all = all.filter_map(|app| Some((app, &**state.0.applications().get(app)?)));
         let backlog = Self::collect(state, known, all.collect(), limits);
         // A new node takes minutes. The slots that are left get the pools' room in the same pass or the next.
-        let mut clusters = state.0.clusters().values();
-        let growth = match clusters.any(|it| !it.facts.node_pools.is_empty()) {
+        let mut clusters = state.0.clusters().tagged(ClusterTag::NodePools);
+        let growth = match clusters.any(|(_, it)| !it.facts.node_pools.is_empty()) {
             true => Growth::None,
             false => Growth::Pools,
         };
@@ -158,12 +190,20 @@ impl PlanBacklog {
     /// `applications` are sorted by name.
     fn collect(
         state: (&KnowledgeBase, &Inputs, u64),
-        (tried, measurements): (&PlanCache, &Measurements),
+        known: (&PlanCache, &Measurements),
         mut applications: Vec<(&AppName, &AppState)>,
         limits: Limits,
     ) -> Self {
         applications.sort_by_key(|(_, it)| Reverse(it.spec.priority));
-        let mut applications = applications.into_iter();
+        Self::collect_sorted(state, known, applications.into_iter(), limits)
+    }
+
+    fn collect_sorted<'a>(
+        state: (&KnowledgeBase, &Inputs, u64),
+        (tried, measurements): (&PlanCache, &Measurements),
+        mut applications: impl Iterator<Item = (&'a AppName, &'a AppState)>,
+        limits: Limits,
+    ) -> Self {
         let mut backlog = Self::default();
         let (mut slots, mut looks) = (0, 0);
         while slots < limits.slots && looks < limits.looks {

@@ -9,7 +9,7 @@ use control_model::{
 use control_state::{
     base::KnowledgeBase,
     command::Command,
-    eligibility::{Interrupt, PlacementState, View},
+    eligibility::{Interrupt, PlacementState, View, clusters_in_reach},
     meta::LAST,
 };
 
@@ -108,10 +108,12 @@ impl Draft {
         restless: PlanBacklog,
     ) -> Self {
         let copy = || {
-            let applications = || restless.wants.iter().map(|(app, ..)| app);
-            let places = PlacementState::measured_around(kb, now_ms, applications(), measurements);
+            let applications = Vec::from_iter(restless.wants.iter().map(|(app, ..)| app));
+            let extent = clusters_in_reach(kb, &applications, measurements);
+            let excerpt = kb.excerpt_within(applications.iter().copied(), &extent);
+            let places = PlacementState::within(kb, now_ms, &applications, measurements, extent);
             (
-                kb.excerpt(applications()),
+                excerpt,
                 places.with_growth(kb, now_ms, restless.growth),
             )
         };

@@ -17,7 +17,7 @@ use super::{Failover, Inputs, Optimisation, wants::PlacementNeeds};
 /// [`KnowledgeBase::facts_index`] misses.
 const AGAIN_MS: u64 = 1_000;
 /// Up to this many applications are reoptimised after every change.
-const FEW: usize = 10;
+pub(super) const FEW: usize = 10;
 /// With more, one is reoptimised per interval. The mesh always changes a little, and rare gains must not take all of
 /// the leader's time.
 const ONE_EACH_MS: u64 = 100;
@@ -94,11 +94,20 @@ impl PlanCache {
         }
     }
 
-    /// Merges newer entries and drops expired ones.
-    pub fn extend(&mut self, later: Self, now_ms: u64) {
+    /// Merges newer entries.
+    pub fn extend(&mut self, later: Self) {
         self.looks.extend(later.looks);
-        let lasts_ms = self.lasts_ms;
-        self.looks.retain(|_, it| it.lasts(now_ms, lasts_ms));
+    }
+
+    pub(super) fn forget(&mut self, app: &AppName) {
+        self.looks.remove(app);
+    }
+
+    /// The time until which an application needs no look, unless it is touched or measured anew.
+    pub(super) fn rests_until_ms(&self, app: &AppName, when: &InputVersions) -> Option<u64> {
+        let look = self.last(app, when)?;
+        let is_fruitless = matches!(look.found, PlanResult::Nothing(_));
+        (!is_fruitless).then(|| look.end_ms(self.lasts_ms))
     }
 
     /// Records that an application needs nothing before `until_ms`, barring changes.
@@ -160,7 +169,7 @@ impl PlanCache {
             }
             PlanResult::Nothing(_) => is_same,
         };
-        Some(look).filter(|look| holds && look.lasts(when.now_ms, self.lasts_ms))
+        Some(look).filter(|look| holds && when.now_ms < look.end_ms(self.lasts_ms))
     }
 }
 
@@ -179,14 +188,14 @@ impl PlanCacheEntry {
         now_ms.saturating_sub(self.when.now_ms)
     }
 
-    fn lasts(&self, now_ms: u64, lasts_ms: u64) -> bool {
+    fn end_ms(&self, lasts_ms: u64) -> u64 {
+        let after = |ms: u64| self.when.now_ms.saturating_add(ms);
         match self.found {
-            PlanResult::Rest(until_ms) => now_ms < until_ms,
+            PlanResult::Rest(until_ms) => until_ms,
             PlanResult::Best(until_ms) => {
-                let turn_ms = Self::turn_ms(self.when.among);
-                now_ms < until_ms && self.age_ms(now_ms) < lasts_ms.max(turn_ms)
+                until_ms.min(after(lasts_ms.max(Self::turn_ms(self.when.among))))
             }
-            PlanResult::Nothing(_) => self.age_ms(now_ms) < lasts_ms,
+            PlanResult::Nothing(_) => after(lasts_ms),
         }
     }
 }

@@ -25,8 +25,9 @@ use control_state::{
 
 use super::{
     Draft, Inputs, Part, PlanCache,
+    agenda::{Agenda, pause_ms},
     backlog::{Limits, PlanBacklog, lost_slots, rank},
-    follow_up,
+    follow_up_with,
     rescue::{self, Rescue},
 };
 
@@ -39,6 +40,9 @@ const MAX_BINDS: usize = 2_048;
 #[derive(Debug, Default)]
 pub struct Planner {
     tried: PlanCache,
+    agenda: Agenda,
+    /// The fleets' generations when they last needed nothing, and the time until which that is taken to hold.
+    fleets_rest: (Vec<u64>, u64),
     scan: Scan,
     /// Failover attempts in this pass.
     attempts: BTreeMap<Slot, u8>,
@@ -99,7 +103,7 @@ impl Planner {
         self.stuck.clear();
     }
 
-    /// Chooses the next step. Only this reads the Knowledge Base, in time linear in its nodes and applications.
+    /// Chooses the next step. Only this reads the Knowledge Base, and of that what has changed or is under way.
     pub fn draft(
         &mut self,
         (kb, inputs, now_ms): (&KnowledgeBase, &Inputs, u64),
@@ -117,8 +121,9 @@ impl Planner {
                 Work::PendingPods(Box::new(Draft::for_backlog(state, measurements, backlog)))
             }
             (None, Scan::At(from)) if self.unplaced.is_empty() => {
-                let known = (&self.tried, measurements);
-                let mut backlog = PlanBacklog::scan(state, known, from.as_ref(), Limits::PART);
+                self.agenda.refresh(state, measurements);
+                let (known, open) = ((&mut self.tried, measurements), &mut self.agenda);
+                let mut backlog = PlanBacklog::scan_agenda(state, known, (open, from.as_ref()));
                 if let Some(optimised) = &self.optimised {
                     backlog.skip_choices(optimised);
                 }
@@ -127,10 +132,23 @@ impl Planner {
             (None, _) => Work::Rescue(self.rescue(state, measurements).map(Box::new)),
         };
         Step {
-            follow_up: follow_up(kb, inputs, now_ms),
+            follow_up: follow_up_with(state, self.follow_fleets(kb, now_ms)),
             work,
             now_ms,
         }
+    }
+
+    /// That reads every site, so large fleets that have needed nothing get a pause.
+    fn follow_fleets(&mut self, kb: &KnowledgeBase, now_ms: u64) -> Vec<Command> {
+        let generations = Vec::from_iter(kb.fleets().values().map(|it| it.generation));
+        if self.fleets_rest.0 == generations && now_ms < self.fleets_rest.1 {
+            return Vec::new();
+        }
+        let commands = crate::fleets::follow(kb, now_ms);
+        if commands.is_empty() {
+            self.fleets_rest = (generations, now_ms + pause_ms(kb.clusters().len()));
+        }
+        commands
     }
 
     fn failover(
@@ -206,7 +224,7 @@ impl Planner {
                 }
             }
         };
-        self.tried.extend(mem::take(&mut part.tried), step.now_ms);
+        self.tried.extend(mem::take(&mut part.tried));
         self.unplaced.extend(rescue::groups(&part.unplaced));
         self.stuck.append(&mut part.stuck);
         if self.scan == Scan::Done && self.unplaced.is_empty() && self.stuck.is_empty() {

@@ -19,7 +19,7 @@ use super::{
     security::{check_hash, invalid},
 };
 use crate::{
-    clusters::{MAX_CLUSTERS, check_stated},
+    clusters::{check_stated, max_clusters},
     log_time::{LogTimes, Rewind},
     meta::Meta,
     outcome::{Applied, Outcome, Refusal},
@@ -74,9 +74,10 @@ impl Access {
         let InviteMany { name, uses, .. } = invite;
         check_hash("hash", &invite.hash)?;
         check_stated(meta, &invite.facts)?;
-        if !(1..=MAX_CLUSTERS).contains(&(*uses as usize)) {
+        let most = max_clusters(meta);
+        if !(1..=most).contains(&(*uses as usize)) {
             let problem = format!(
-                "{uses} is out of range: use 1 to {MAX_CLUSTERS}, the most clusters that a mesh holds"
+                "{uses} is out of range: use 1 to {most}, the most clusters that a mesh holds"
             );
             return Err(invalid("uses", problem));
         }

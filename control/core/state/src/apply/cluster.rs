@@ -23,14 +23,17 @@ use crate::{
     access::Access,
     base::KnowledgeBase,
     bindings::Binding,
-    clusters::{ClusterState, Clusters, FactChange, Node, Statement, check_stated},
+    clusters::{ClusterState, Clusters, FactChange, Statement, check_stated, max_clusters},
     meta::Meta,
     outcome::{Applied, Outcome, Refusal},
     query::{data, fencing, joins},
 };
 
 /// The limit on clusters with stated facts.
-const MAX_STATEMENTS: usize = 10_000;
+fn max_statements(meta: &Meta) -> usize {
+    (2 * max_clusters(meta)).max(10_000)
+}
+
 /// The limit on each value in the description of a change.
 const MAX_VALUE_BYTES: usize = 100;
 
@@ -248,9 +251,8 @@ pub(super) fn rest(kb: &mut KnowledgeBase) {
     kb.clusters.update_anchors(&kb.meta);
     nodes::end_node_drains(kb);
     let drained = |(service, before): &(ServiceName, u64)| {
-        let bound = kb.bindings.iter().any(|(slot, bindings)| {
-            slot.service == *service && bindings.keys().any(|epoch| epoch < before)
-        });
+        let mut slots = kb.bindings.range(service.slots());
+        let bound = slots.any(|(_, bindings)| bindings.keys().any(|epoch| epoch < before));
         let owed = kb
             .bindings
             .owed_stops()
@@ -281,13 +283,7 @@ pub(super) fn update_paths(kb: &mut KnowledgeBase, cluster: &Name) {
         .ready_nodes(cluster)
         .map(|it| it.node.number)
         .filter(|_| kb.meta.supports(Feature::QuietLog));
-    let own: BTreeSet<u32> = own.collect();
-    let misses = |it: &Node| it.report.paths.keys().any(|peer| own.contains(peer));
-    let missing = kb
-        .clusters
-        .iter()
-        .filter(|(_, it)| !own.is_empty() && it.nodes.values().any(misses));
-    let others = others.chain(missing.map(|(name, _)| name));
+    let others = others.chain(kb.clusters.missing(own));
     let others: BTreeSet<Name> = others.filter(|it| *it != cluster).cloned().collect();
     for other in &others {
         kb.clusters.update_pair(&kb.meta, cluster, other);
@@ -301,10 +297,10 @@ pub(super) fn state_facts(kb: &mut KnowledgeBase, statement: &Statement) -> Outc
         if !kb.clusters.contains_key(name) && !kb.access.security().invitations.contains_key(name) {
             return Err(Refusal::UnknownCluster(name.clone()));
         }
-        if kb.clusters.stated().len() >= MAX_STATEMENTS {
+        if kb.clusters.stated().len() >= max_statements(&kb.meta) {
             return Err(Refusal::Exhausted {
                 what: "clusters with stated facts".to_owned(),
-                size: MAX_STATEMENTS as u64,
+                size: max_statements(&kb.meta) as u64,
             });
         }
     }

@@ -18,7 +18,7 @@ use crate::{
     access::{invalid, short},
     applications::{AppState, ScaleCause},
     base::KnowledgeBase,
-    clusters::MAX_CLUSTERS,
+    clusters::max_clusters,
     fleets::{FleetState, FleetStep, Site},
     outcome::{Applied, Outcome, Refusal},
     query::fleets::{self, Readiness},
@@ -466,10 +466,10 @@ pub(super) fn set_values(
         false if !kb.meta.supports(Feature::Renewals) => {
             return Err(Refusal::UnknownCluster(cluster.clone()));
         }
-        false if known.len() >= 2 * MAX_CLUSTERS && !known.contains_key(cluster) => {
+        false if known.len() >= 2 * max_clusters(&kb.meta) && !known.contains_key(cluster) => {
             return Err(Refusal::Exhausted {
                 what: "clusters with values".to_owned(),
-                size: 2 * MAX_CLUSTERS as u64,
+                size: 2 * max_clusters(&kb.meta) as u64,
             });
         }
         _ => {}

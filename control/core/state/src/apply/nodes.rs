@@ -26,7 +26,7 @@ use crate::{
     access::Access,
     base::KnowledgeBase,
     bindings::Binding,
-    clusters::{Clusters, NodeDrain, Removal},
+    clusters::{ClusterTag, Clusters, NodeDrain, Removal},
     command::NodeData,
     meta::Meta,
     outcome::{Applied, Outcome, Refusal},
@@ -265,7 +265,7 @@ fn revoke_node(meta: &Meta, clusters: &mut Clusters, access: &mut Access, path: 
 
 /// Ends the drains of the nodes that are forgotten. A removed one takes the records of its volumes along.
 pub(super) fn end_node_drains(kb: &mut KnowledgeBase) {
-    let clusters = kb.clusters.iter();
+    let clusters = kb.clusters.tagged(ClusterTag::DrainedNode);
     let gone = clusters.flat_map(|(name, cluster)| {
         let drains = cluster.drained_nodes.iter();
         let gone = drains.filter(|(node, _)| !cluster.nodes.contains_key(*node));

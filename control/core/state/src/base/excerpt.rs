@@ -5,7 +5,7 @@ use std::{borrow::Cow, collections::BTreeMap};
 use control_model::name::{AppName, Name};
 
 use super::{KnowledgeBase, stored::Stored};
-use crate::clusters::{Cluster, Clusters};
+use crate::clusters::{Cluster, Clusters, Extent};
 
 impl KnowledgeBase {
     /// A copy for dry runs. It omits the idempotency keys, which are large, and tokens, the audit log and secret
@@ -26,13 +26,22 @@ impl KnowledgeBase {
     /// A copy reduced to the inputs for placing `applications`: their link targets, their bindings, and the clusters
     /// with only the nodes that host them or their volumes.
     pub fn excerpt<'a>(&self, applications: impl Iterator<Item = &'a AppName>) -> Self {
-        let all = Stored::of(self);
+        self.excerpt_within(applications, &Extent::Mesh)
+    }
+
+    /// An [excerpt](Self::excerpt) without the clusters beyond `extent`.
+    pub fn excerpt_within<'a>(
+        &self,
+        applications: impl Iterator<Item = &'a AppName>,
+        extent: &Extent,
+    ) -> Self {
+        let (all, stated) = (Stored::of(self), extent.of(self.clusters.stated()).into_iter());
         let mut excerpt = Stored {
             mesh: all.mesh,
             index: all.index,
             log_time_ms: all.log_time_ms,
-            clusters: Cow::Owned(self.clusters.iter().map(bare).collect()),
-            stated: all.stated,
+            clusters: Cow::Owned(extent.of(&self.clusters).into_iter().map(bare).collect()),
+            stated: Cow::Owned(stated.map(|it| (it.0.clone(), it.1.clone())).collect()),
             level: all.level,
             adopt_until_ms: all.adopt_until_ms,
             paths: all.paths,

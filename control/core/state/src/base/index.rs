@@ -20,17 +20,18 @@ use control_model::{
     placement::Load,
     table::BindingState,
 };
+use ebpf_common::addr::Policy;
 
 use self::{
     links::Links, measured::ClusterRtts, networks::Networks, promised::ReservedCapacity,
-    published::PublishedServices, trail::Trail,
+    published::ServiceClusters, trail::Trail,
 };
 pub use self::{measured::RoundTrips, query::DirtyTables};
 use super::{KnowledgeBase, peers};
 use crate::{
     applications::AppState,
     bindings::SlotBindings,
-    marks::{NodeKey, Touch},
+    marks::{NodeKey, ObjectKey, Touch},
 };
 
 mod links;
@@ -75,7 +76,10 @@ pub struct Index {
     granting: BTreeSet<AppName>,
     /// The label keys in each application's node selectors; without empty entries.
     selected: BTreeMap<AppName, BTreeSet<String>>,
-    published: PublishedServices,
+    /// Without the namespaces that may not publish.
+    published: ServiceClusters,
+    /// The clusters of the services that belong to no fleet's member, and so may depend on other clusters.
+    unsited: ServiceClusters,
     /// Dirty marks per cluster.
     dirt: BTreeMap<Name, DirtyMarks>,
     /// The last entry that marked all clusters dirty.
@@ -86,20 +90,32 @@ pub struct Index {
     /// The last entry that changed placement inputs other than goals.
     facts: u64,
     /// Recently changed API objects, for watches.
-    trail: Trail,
+    trail: Trail<ObjectKey>,
+    /// Recently marked clusters, for their streams.
+    dirty_clusters: Trail<Name>,
     /// The last entry that changed each application's goals, bindings or migrations.
     applications: BTreeMap<AppName, u64>,
     /// The last entry that changed the set of usable clusters and nodes.
     standing: u64,
-    /// The last entry that changed an application's record.
-    records: u64,
+    /// The last entry that changed each service's own entry in its callers' tables, and nothing else there.
+    entries: BTreeMap<ServiceName, u64>,
 }
 
 #[derive(Debug, Default)]
 struct DirtyMarks {
+    /// The latest of these, or of a change of the cluster itself.
+    any: u64,
     orders: u64,
+    records: u64,
     tables: u64,
-    nodes: BTreeMap<Atom, u64>,
+    nodes: BTreeMap<Atom, NodeMarks>,
+}
+
+#[derive(Debug, Default)]
+struct NodeMarks {
+    table: u64,
+    /// A change that is not among the index's `entries`.
+    structure: u64,
 }
 
 /// Changes that the index has not absorbed yet.
@@ -114,6 +130,8 @@ struct PendingChanges {
     services: BTreeMap<ServiceName, Touch>,
     applications: BTreeSet<AppName>,
     clusters: BTreeSet<Name>,
+    standing: BTreeSet<Name>,
+    records: BTreeSet<AppName>,
 }
 
 impl PendingChanges {
@@ -146,16 +164,18 @@ impl Default for Index {
             awaiting: BTreeSet::new(),
             granting: BTreeSet::new(),
             selected: BTreeMap::new(),
-            published: PublishedServices::default(),
+            published: ServiceClusters::default(),
+            unsited: ServiceClusters::default(),
             dirt: BTreeMap::new(),
             everything: 0,
             all_tables: 0,
             is_full_mesh: true,
             facts: 0,
-            trail: Trail::default(),
+            trail: Trail::EMPTY,
+            dirty_clusters: Trail::EMPTY,
             applications: BTreeMap::new(),
             standing: 0,
-            records: 0,
+            entries: BTreeMap::new(),
         }
     }
 }
@@ -208,11 +228,16 @@ impl Index {
             && touched.services.is_empty()
             && touched.applications.is_empty()
             && touched.clusters.is_empty()
+            && touched.standing.is_empty()
+            && touched.records.is_empty()
     }
 
     /// Brings everything up to date with `kb`.
     pub(crate) fn settle(&mut self, kb: &KnowledgeBase) {
         let touched = std::mem::take(&mut self.touched);
+        if !touched.standing.is_empty() {
+            self.standing = kb.meta.index();
+        }
         let grants = |name: &AppName| {
             let state = kb.applications.get(name);
             state.is_some_and(|state| !state.spec.grants.is_empty())
@@ -224,7 +249,7 @@ impl Index {
             return;
         }
         for cluster in touched.clusters {
-            self.dirt.entry(cluster).or_default().orders = kb.meta.index();
+            self.dirt_of(&cluster, kb.meta.index()).orders = kb.meta.index();
         }
         let mut applications = touched.applications.clone();
         for application in &touched.applications {
@@ -243,6 +268,20 @@ impl Index {
                 .collect::<Vec<_>>()
             {
                 self.replace(kb, &group, Touch::Backends);
+            }
+        }
+        for cluster in &touched.standing {
+            let hosted = self.within(cluster).into_iter().map(ServiceName::app);
+            for name in BTreeSet::from_iter(hosted) {
+                self.mark(ObjectKey::Application(name), kb.meta.index());
+            }
+        }
+        for name in &touched.records {
+            let places = self.places.range(name.service(&Name::least())..);
+            let places = places.take_while(|it| it.0.is_of(name));
+            let hosts = places.flat_map(|it| it.1.keys().map(|it| &it.0));
+            for cluster in BTreeSet::from_iter(hosts.chain(kb.declared.exporters(name)).cloned()) {
+                self.dirt_of(&cluster, kb.meta.index()).records = kb.meta.index();
             }
         }
         let is_gone = |(cluster, node): &NodeKey| {
@@ -283,6 +322,7 @@ impl Index {
         assert_eq!(self.granting, new.granting);
         assert_eq!(self.selected, new.selected);
         assert_eq!(self.published, new.published);
+        assert_eq!(self.unsited, new.unsited);
         assert_eq!(self.is_full_mesh, new.is_full_mesh);
     }
 
@@ -309,6 +349,7 @@ impl Index {
         self.is_full_mesh = peers::is_full_mesh(kb);
         self.dirt.clear();
         self.applications.clear();
+        self.entries.clear();
         self.places.clear();
         self.promised = ReservedCapacity::default();
         self.measured = ClusterRtts::of(kb);
@@ -357,6 +398,10 @@ impl Index {
         }
         self.rebuild_groups(kb);
         self.rebuild_published(kb);
+        self.unsited = ServiceClusters::default();
+        for service in Vec::from_iter(self.places.keys().cloned()) {
+            self.put_unsited(kb, &service);
+        }
         let awaiting = kb
             .applications
             .services()
@@ -396,6 +441,13 @@ impl Index {
             true => self.selected.remove(application),
             false => self.selected.insert(application.clone(), keys),
         };
+    }
+
+    fn put_unsited(&mut self, kb: &KnowledgeBase, service: &ServiceName) {
+        let places = self.places.get(service).into_iter().flat_map(BTreeMap::keys);
+        let is_unsited = kb.applications.site_of(service).is_none();
+        let clusters = places.take_while(|_| is_unsited).map(|it| it.0.clone());
+        self.unsited.put(service, clusters.collect());
     }
 
     fn put_places(&mut self, service: &ServiceName, places: BTreeMap<NodeKey, Load>) {
@@ -448,6 +500,7 @@ impl Index {
         }
         for service in &services {
             self.mark_dirty_around(kb, service);
+            self.entries.remove(service);
             let called = links.remove(service).unwrap_or_default();
             self.calls.put(service, called);
             self.members
@@ -495,7 +548,7 @@ impl Index {
         if is_other
             || policies.is_some_and(|it| {
                 it.iter()
-                    .any(|it| it.0 == ebpf_common::addr::Policy::Instance)
+                    .any(|it| it.0 == Policy::Instance)
             })
         {
             self.mark_dirty_callers(kb, service);
@@ -521,8 +574,16 @@ impl Index {
                 let called = self.standby(service).chain([service]);
                 concerned.extend(called.flat_map(|it| self.nodes_with(it)).cloned());
             }
-            self.mark_dirty(kb, concerned);
+            if touch == Touch::Backends && is_self_contained(kb, service) {
+                self.entries.insert(service.clone(), kb.meta.index());
+                for place in concerned {
+                    self.mark_table(kb, place);
+                }
+            } else {
+                self.mark_dirty(kb, concerned);
+            }
         }
+        self.put_unsited(kb, service);
         if moved || has_other_callees || touch == Touch::Bindings {
             self.mark_dirty_orders(kb, service);
         }
@@ -539,13 +600,11 @@ impl Index {
     }
 
     fn mark_dirty_orders(&mut self, kb: &KnowledgeBase, service: &ServiceName) {
-        for (cluster, _) in self
-            .places
-            .get(service)
-            .into_iter()
-            .flat_map(BTreeMap::keys)
-        {
-            self.dirt.entry(cluster.clone()).or_default().orders = kb.meta.index();
+        let places = self.places.get(service).into_iter().flat_map(BTreeMap::keys);
+        let mut clusters = Vec::from_iter(places.map(|it| it.0.clone()));
+        clusters.dedup();
+        for cluster in clusters {
+            self.dirt_of(&cluster, kb.meta.index()).orders = kb.meta.index();
         }
     }
 
@@ -568,12 +627,28 @@ impl Index {
     }
 
     fn mark_dirty(&mut self, kb: &KnowledgeBase, places: BTreeSet<NodeKey>) {
-        for (cluster, node) in places {
-            let dirt = self.dirt.entry(cluster).or_default();
-            dirt.tables = kb.meta.index();
-            dirt.nodes.insert(node, kb.meta.index());
+        for place in places {
+            self.mark_table(kb, place).structure = kb.meta.index();
         }
     }
+
+    fn mark_table(&mut self, kb: &KnowledgeBase, (cluster, node): NodeKey) -> &mut NodeMarks {
+        let dirt = self.dirt_of(&cluster, kb.meta.index());
+        let marks = dirt.nodes.entry(node).or_default();
+        (dirt.tables, marks.table) = (kb.meta.index(), kb.meta.index());
+        marks
+    }
+}
+
+/// True if a service's backends show only in its own entry of a table, and alike on all nodes of a cluster.
+fn is_self_contained(kb: &KnowledgeBase, service: &ServiceName) -> bool {
+    !kb.declared.exports.contains_key(service)
+        && !kb.declared.ingress.contains_key(service)
+        && kb.applications.goal(service).is_some_and(|it| {
+            it.backends.is_empty()
+                && it.published.is_empty()
+                && it.policies.iter().all(|it| it.0 != Policy::Instance)
+        })
 }
 
 /// A summary of one service's bindings.

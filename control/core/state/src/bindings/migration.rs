@@ -19,7 +19,7 @@ use netmanager_table::Revision;
 use serde::{Deserialize, Serialize};
 
 use super::Bindings;
-use crate::{
+use crate::{tagged::Tagged,
     log_time::{LogTimes, Rewind},
     marks::ObjectKey,
 };
@@ -268,7 +268,50 @@ pub fn step(state: State, event: Event, at: EventTime) -> (State, Option<Action>
     }
 }
 
+/// The properties by which migrations are found.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum MigrationTag {
+    Running,
+    Stopping,
+    Awaits(Revision),
+}
+
+impl Tagged for Migration {
+    type Tag = MigrationTag;
+
+    fn tags(&self) -> Vec<MigrationTag> {
+        let own = match self.state {
+            State::Stopping => Some(MigrationTag::Stopping),
+            State::Repointing { revision } => Some(MigrationTag::Awaits(revision)),
+            _ => None,
+        };
+        let running = self.state.is_running().then_some(MigrationTag::Running);
+        running.into_iter().chain(own).collect()
+    }
+}
+
 impl Bindings {
+    pub(crate) fn retag(&mut self) {
+        self.migrations.retag();
+    }
+
+    pub fn running_migrations(&self) -> impl Iterator<Item = (&Slot, &Migration)> {
+        let all = self.migrations.tagged(MigrationTag::Running);
+        all.filter(|it| it.1.state.is_running())
+    }
+
+    /// The newest revision that a migration waits for.
+    #[must_use]
+    pub fn awaited_revision(&self) -> Option<Revision> {
+        let first = MigrationTag::Awaits(Revision::default());
+        let newest = self.migrations.with_highest(first..).into_iter();
+        let revisions = newest.filter_map(|(_, it)| match it.state {
+            State::Repointing { revision } => Some(revision),
+            _ => None,
+        });
+        revisions.max()
+    }
+
     pub(crate) fn forget_migration(&mut self, slot: &Slot) {
         if self.migrations.remove(slot).is_some() {
             self.marks.mark(ObjectKey::Migration(slot.clone()));

@@ -14,7 +14,7 @@ use control_model::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::{Cluster, ClusterState, Clusters};
+use super::{Cluster, ClusterState, ClusterTag, Clusters};
 use crate::{
     log_time::{LogTimes, Rewind},
     meta::{Meta, REST_MS},
@@ -114,10 +114,8 @@ impl Clusters {
                 .all(|it| is_behind_nat(&it.report.underlay)),
             Tier::Edge => false,
         };
-        let has_central = self
-            .clusters
-            .values()
-            .any(|it| is_there(it) && is_central(it));
+        let central = || self.tagged(ClusterTag::Central);
+        let has_central = central().any(|(_, it)| is_there(it) && is_central(it));
         let may_serve = |it: &Cluster| is_there(it) && is_central(it) == has_central;
         let present = self.anchors.iter().flat_map(|it| &it.clusters);
         let present = present.filter(|it| self.clusters.get(*it).is_some_and(may_serve));
@@ -129,8 +127,11 @@ impl Clusters {
                 EDGE_ANCHORS
             }
         {
-            let others = self.clusters.iter();
-            let others = others.filter(|(name, it)| may_serve(it) && !elected.contains(*name));
+            let others: Vec<_> = match has_central {
+                true => central().collect(),
+                false => self.clusters.iter().collect(),
+            };
+            let others = others.into_iter().filter(|(name, it)| may_serve(it) && !elected.contains(*name));
             let ranked = others.filter_map(|(name, it)| {
                 let ready = it.nodes.values().filter(|node| node.report.ready);
                 let oldest = ready.map(|node| node.number).min()?;

@@ -8,7 +8,7 @@ use control_model::{feature::Feature, name::Name};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Clusters,
+    ClusterTag, Clusters,
     cluster::{Cluster, ClusterState},
 };
 use crate::{log_time::log_times, marks::ObjectKey, meta::Meta};
@@ -89,7 +89,8 @@ impl Clusters {
 
     /// Excuses the outages that began within the last lease, if they are enough to pause failover.
     pub(super) fn excuse_mass_outage(&mut self, meta: &Meta) {
-        if !meta.supports(Feature::Availability) {
+        let is_few = |count: usize| count < 2 || count * 3 <= self.clusters.len();
+        if !meta.supports(Feature::Availability) || is_few(self.most_tagged(ClusterTag::Lost)) {
             return;
         }
         let lease_ms = meta.lease_ms();
@@ -97,14 +98,13 @@ impl Clusters {
         let recent = self.clusters.iter().filter(
             |(_, it)| matches!(it.state, ClusterState::Lost { since_ms } if since_ms >= first_ms),
         );
-        let recent: Vec<Name> = recent.map(|(name, _)| name.clone()).collect();
-        if recent.len() < 2 || recent.len() * 3 <= self.clusters.len() {
+        if is_few(recent.clone().count()) {
             return;
         }
-        for name in recent {
-            if let Some(cluster) = self.clusters.get_mut(&name)
-                && !std::mem::replace(&mut cluster.downtime.is_excused, true)
-            {
+        let unexcused = recent.filter(|(_, it)| !it.downtime.is_excused);
+        for name in Vec::from_iter(unexcused.map(|it| it.0.clone())) {
+            if let Some(cluster) = self.clusters.get_mut(&name) {
+                cluster.downtime.is_excused = true;
                 self.marks.mark(ObjectKey::Cluster(name));
             }
         }

@@ -11,7 +11,7 @@ use control_model::{
 };
 
 use super::{
-    Clusters,
+    ClusterTag, Clusters,
     cluster::{Cluster, ClusterState, Node, ReplacedInstance},
     nodes::NodeDrain,
     stated::FactChange,
@@ -104,7 +104,7 @@ impl Clusters {
         }
         self.marks.mark(ObjectKey::Cluster(name.clone()));
         self.marks.touch_tables();
-        self.marks.touch_standing();
+        self.marks.touch_standing(name);
         before.map(|it| it.replaced).unwrap_or_default()
     }
 
@@ -167,7 +167,7 @@ impl Clusters {
         self.marks.spread(Spreading::Ports(name.clone()));
         self.marks.spread(Spreading::Health(name.clone()));
         self.marks.spread(Spreading::State(name.clone()));
-        self.marks.touch_standing();
+        self.marks.touch_standing(name);
         self.marks.mark(ObjectKey::Cluster(name.clone()));
     }
 
@@ -189,7 +189,10 @@ impl Clusters {
     pub(crate) fn drop_absent_nodes(&mut self, meta: &Meta, numbers: &mut Numbers) {
         let now = meta.log_time_ms();
         let mut gone = Vec::new();
-        for (name, cluster) in &mut self.clusters {
+        for name in self.names_tagged(ClusterTag::AbsentNode) {
+            let Some(cluster) = self.clusters.get_mut(&name) else {
+                continue;
+            };
             let over = |name: &Atom, node: &mut Node| {
                 node.absent_since_ms.is_some_and(|since| {
                     let drain = cluster.drained_nodes.get(name);
@@ -243,16 +246,13 @@ impl Clusters {
 
     /// Forgets the replaced instances of a deleted service, which a new one of its name must not inherit.
     pub(crate) fn forget_replaced(&mut self, service: &ServiceName) {
-        let mut changed = Vec::new();
-        for (name, cluster) in &mut self.clusters {
-            let gone = cluster
-                .replaced
-                .extract_if(.., |it| it.slot.service == *service);
-            if gone.count() > 0 {
-                changed.push(ObjectKey::Cluster(name.clone()));
+        for name in self.names_tagged(ClusterTag::ReplacedInstance) {
+            let is_gone = |it: &mut ReplacedInstance| it.slot.service == *service;
+            let cluster = self.clusters.get_mut(&name);
+            if cluster.is_some_and(|it| it.replaced.extract_if(.., is_gone).count() > 0) {
+                self.marks.mark(ObjectKey::Cluster(name));
             }
         }
-        changed.into_iter().for_each(|it| self.marks.mark(it));
     }
 
     /// Begins or ends a drain; an end also ends the leaving. Returns whether that is a change.
@@ -309,7 +309,7 @@ impl Clusters {
     fn touch_drained(&mut self, name: &Name) {
         self.marks.spread(Spreading::State(name.clone()));
         self.marks.mark(ObjectKey::Cluster(name.clone()));
-        self.marks.touch_standing();
+        self.marks.touch_standing(name);
     }
 
     pub(crate) fn raise_owed_grace(&mut self, name: &Name, grace_ms: u64) {

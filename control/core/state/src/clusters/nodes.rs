@@ -74,7 +74,7 @@ impl Clusters {
             None => cluster.drained_nodes.remove(&path.node),
         };
         self.marks.touch_cluster(&path.cluster);
-        self.marks.touch_standing();
+        self.marks.touch_standing(&path.cluster);
         self.marks.touch_facts();
         self.marks.mark(ObjectKey::Cluster(path.cluster.clone()));
         self.marks.spread(Spreading::State(path.cluster.clone()));

@@ -92,7 +92,8 @@ impl Clusters {
         paths.unreachable.set(a, b, broken);
         self.recent_paths.set(a, b, recent);
         self.marks.touch_facts();
-        self.marks.touch_standing();
+        self.marks.touch_standing(a);
+        self.marks.touch_standing(b);
     }
 
     /// True if the cluster has reported no ready node for [`LASTING_MS`], so that nothing can confirm or end its faults.
@@ -179,14 +180,10 @@ impl Clusters {
         }
         self.marks
             .spread(Spreading::Paths(cluster.clone(), changed));
-        let mut keys = BTreeSet::new();
-        let misses = |it: &Node| it.report.paths.keys().any(|it| came_or_went.contains(it));
-        for (name, other) in self.clusters.iter().filter(|_| !came_or_went.is_empty()) {
-            if other.nodes.values().any(misses) {
-                keys.insert(ObjectKey::Cluster(name.clone()));
-            }
+        let missing = self.missing(came_or_went.into_iter()).into_iter();
+        for name in Vec::from_iter(missing.cloned()) {
+            self.marks.mark(ObjectKey::Cluster(name));
         }
-        keys.into_iter().for_each(|key| self.marks.mark(key));
     }
 }
 

@@ -331,7 +331,7 @@ impl Clusters {
         };
         let has_other_health = is_other || nodes().any(|(a, b)| health(a) != health(b));
         if has_other_health {
-            self.marks.touch_standing();
+            self.marks.touch_standing(cluster);
             self.marks.spread(Spreading::Health(cluster.clone()));
         }
         has_other_health

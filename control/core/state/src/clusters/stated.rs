@@ -150,7 +150,7 @@ impl Clusters {
     ) {
         self.marks.reindex();
         self.stated.extend(present.stated.clone());
-        for (name, cluster) in &mut self.clusters {
+        for (name, cluster) in self.clusters.iter_mut() {
             cluster.follow(&cluster.recorded(meta), self.stated.get(name));
         }
         for name in Vec::from_iter(self.stated.keys().cloned()) {

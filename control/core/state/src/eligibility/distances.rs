@@ -1,13 +1,16 @@
-//! Round trips and routes between clusters, as a matrix.
+//! Round trips and routes between a view's clusters, by their numbers.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, rc::Rc};
 
 use control_model::{
     name::Name,
     placement::{Grounds, MeasuredLoss},
 };
 
-use super::estimates::Estimator;
+use super::PlacementState;
+
+/// Beyond this many clusters, no work is done for every pair of them.
+pub(super) const MAX_DENSE: usize = 512;
 
 /// The kind of path between two clusters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -23,12 +26,12 @@ pub enum Route {
 /// Round-trip times and routes between all clusters.
 #[derive(Debug)]
 pub struct Distances {
-    pub count: usize,
-    us: Vec<u32>,
-    /// A copy of `us` with lower bounds in place of the estimates; empty if there are none.
-    least_us: Vec<u32>,
-    pub routes: Vec<Route>,
-    /// Under both orders of a pair.
+    is: Rc<PlacementState>,
+    names: Vec<Name>,
+    /// Each round trip and its lower bound, microseconds; empty beyond [`MAX_DENSE`] clusters.
+    matrix: Vec<[u32; 2]>,
+    /// Under both orders of a pair, like the next.
+    routes: BTreeMap<(usize, usize), Route>,
     loss: BTreeMap<(usize, usize), MeasuredLoss>,
 }
 
@@ -38,68 +41,41 @@ impl Distances {
     /// The round trip that placement assumes for one.
     pub const ASSUMED_US: u32 = 200_000;
 
-    /// `estimator` fills in what the grounds lack.
-    pub(crate) fn of(grounds: &Grounds, estimator: Option<&Estimator>) -> Self {
-        let count = grounds.clusters.len();
-        let numbers: BTreeMap<&Name, usize> = grounds.clusters.keys().zip(0..).collect();
-        let mut us = vec![Self::UNKNOWN; count * count];
-        for at in 0..count {
-            us[at * count + at] = 0;
-        }
-        for (a, row) in &grounds.rtt_us {
-            for (b, rtt_us) in row {
-                if let (Some(a), Some(b)) = (numbers.get(a), numbers.get(b)) {
-                    us[a * count + b] = *rtt_us;
-                    us[b * count + a] = *rtt_us;
-                }
-            }
-        }
-        let has_estimates = estimator.is_some() || !grounds.estimated.is_empty();
-        let mut least_us = if has_estimates {
-            us.clone()
-        } else {
-            Vec::new()
+    /// Those among the clusters of `grounds`.
+    pub(crate) fn of(is: Rc<PlacementState>, grounds: &Grounds) -> Self {
+        let names = Vec::from_iter(grounds.clusters.keys().cloned());
+        let both_orders = |a: &Name, b: &Name| {
+            let pair = (names.binary_search(a).ok()).zip(names.binary_search(b).ok());
+            pair.into_iter().flat_map(|(a, b)| [(a, b), (b, a)])
         };
-        for (a, b, least) in grounds.estimated.iter() {
-            if let (Some(a), Some(b)) = (numbers.get(a), numbers.get(b)) {
-                (least_us[a * count + b], least_us[b * count + a]) = (*least, *least);
-            }
+        let (mut routes, mut loss) = (BTreeMap::new(), BTreeMap::new());
+        for (a, b, _) in grounds.paths.relayed.iter() {
+            routes.extend(both_orders(a, b).map(|pair| (pair, Route::Relayed)));
         }
-        if let Some(estimator) = estimator {
-            let names = Vec::from_iter(grounds.clusters.keys());
-            let all = names.iter().flat_map(|from| estimator.row(from, &names));
-            for (at, estimate) in all.enumerate() {
-                if let Some(estimate) = estimate.filter(|_| us[at] == Self::UNKNOWN) {
-                    (us[at], least_us[at]) = (estimate.us, estimate.least_us);
-                }
-            }
-        }
-        let relayed = grounds.paths.relayed.iter();
-        let relayed = relayed.map(|(a, b, _)| (a, b, Route::Relayed));
-        let broken = grounds.paths.unreachable.iter().map(|(a, b, it)| {
+        for (a, b, it) in grounds.paths.unreachable.iter() {
             let is_lasting = it.is_lasting;
-            (a, b, Route::Broken { is_lasting })
-        });
-        let mut routes = vec![Route::Open; count * count];
-        for (a, b, route) in relayed.chain(broken) {
-            if let (Some(a), Some(b)) = (numbers.get(a), numbers.get(b)) {
-                routes[a * count + b] = route;
-                routes[b * count + a] = route;
-            }
+            routes.extend(both_orders(a, b).map(|pair| (pair, Route::Broken { is_lasting })));
         }
-        let mut loss = BTreeMap::new();
         for (a, b, it) in grounds.loss.iter() {
-            if let (Some(a), Some(b)) = (numbers.get(a), numbers.get(b)) {
-                loss.extend([((*a, *b), *it), ((*b, *a), *it)]);
-            }
+            loss.extend(both_orders(a, b).map(|pair| (pair, *it)));
+        }
+        let count = if names.len() <= MAX_DENSE { names.len() } else { 0 };
+        let mut matrix = vec![[0; 2]; count * count];
+        for (a, b) in (0..count).flat_map(|a| (0..=a).map(move |b| (a, b))) {
+            matrix[a * count + b] = look_up(&is, &names[a], &names[b]);
+            matrix[b * count + a] = matrix[a * count + b];
         }
         Self {
-            count,
-            us,
-            least_us,
+            is,
+            names,
+            matrix,
             routes,
             loss,
         }
+    }
+
+    pub fn route(&self, a: usize, b: usize) -> Route {
+        self.routes.get(&(a, b)).copied().unwrap_or(Route::Open)
     }
 
     pub fn loss(&self, a: usize, b: usize) -> Option<MeasuredLoss> {
@@ -107,20 +83,33 @@ impl Distances {
     }
 
     /// The round trip that a latency limit is held against.
+    #[inline]
     pub fn least_us(&self, a: usize, b: usize) -> u32 {
-        let known = self
-            .least_us
-            .get(a * self.count + b)
-            .filter(|_| b < self.count);
-        known.copied().unwrap_or_else(|| self.us(a, b))
+        self.both_us(a, b)[1]
     }
 
     /// Microseconds; a cluster that the grounds do not know is far from all but itself.
+    #[inline]
     pub fn us(&self, a: usize, b: usize) -> u32 {
-        match a < self.count && b < self.count {
-            true => self.us[a * self.count + b],
-            false if a == b => 0,
-            false => Self::UNKNOWN,
+        self.both_us(a, b)[0]
+    }
+
+    #[inline]
+    fn both_us(&self, a: usize, b: usize) -> [u32; 2] {
+        let count = self.names.len();
+        match a < count && b < count {
+            true if count <= MAX_DENSE => self.matrix[a * count + b],
+            true => look_up(&self.is, &self.names[a], &self.names[b]),
+            false if a == b => [0; 2],
+            false => [Self::UNKNOWN; 2],
         }
+    }
+}
+
+fn look_up(is: &PlacementState, a: &Name, b: &Name) -> [u32; 2] {
+    let us = is.known_rtt_us(a, b);
+    match is.estimate(a, b, us) {
+        Some(it) => [it.us, it.least_us],
+        None => [us.unwrap_or(Distances::UNKNOWN); 2],
     }
 }

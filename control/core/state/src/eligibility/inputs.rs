@@ -1,6 +1,6 @@
 //! Captures the inputs of placement from the Knowledge Base.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{cell::LazyCell, collections::{BTreeMap, BTreeSet}};
 
 use control_model::{
     feature::Feature,
@@ -12,8 +12,8 @@ use control_model::{
 use super::uplinks;
 use crate::{
     base::{KnowledgeBase, NO_NODE},
-    bindings::migration::{Reason, State},
-    clusters::{Cluster, ClusterState},
+    bindings::migration::{MigrationTag, Reason, State},
+    clusters::{Cluster, ClusterState, ClusterTag, Extent},
     query::slots,
 };
 
@@ -148,15 +148,10 @@ fn evicted(kb: &KnowledgeBase) -> impl Iterator<Item = (&Slot, &Name)> {
     let has_pending_pods = kb.meta.supports(Feature::PendingPods);
     let has_scheduler =
         move |it: &Cluster| has_pending_pods && it.kind == Some(ClusterKind::Kubernetes);
-    let is_needed = kb
-        .clusters
-        .values()
-        .any(|it| !it.drained_nodes.is_empty() || has_scheduler(it));
-    let migrations = kb
-        .bindings
-        .migrations()
-        .iter()
-        .take_while(move |_| is_needed);
+    let tags = [ClusterTag::DrainedNode, ClusterTag::Kubernetes];
+    let is_needed = tags.iter().any(|it| kb.clusters.most_tagged(*it) > 0);
+    let migrations = kb.bindings.migrations().tagged(MigrationTag::Stopping);
+    let migrations = migrations.take_while(move |_| is_needed);
     let stopping = migrations.filter(move |(slot, it)| {
         let is_unbooked = |from: &Cluster| {
             let source = kb.bindings.binding(slot, it.source);
@@ -177,12 +172,12 @@ fn evicted(kb: &KnowledgeBase) -> impl Iterator<Item = (&Slot, &Name)> {
 pub fn capture(kb: &KnowledgeBase, now_ms: u64) -> Grounds {
     Grounds {
         rtt_us: kb.index().round_trips().all(),
-        ..capture_sites(kb, now_ms, Growth::Pools)
+        ..capture_sites(kb, now_ms, Growth::Pools, &Extent::Mesh)
     }
 }
 
-/// Captures all clusters without their round trips, in time linear in the nodes.
-pub(super) fn capture_sites(kb: &KnowledgeBase, now_ms: u64, growth: Growth) -> Grounds {
+/// Captures clusters without their round trips, in time linear in their nodes.
+pub(super) fn capture_sites(kb: &KnowledgeBase, now_ms: u64, growth: Growth, extent: &Extent) -> Grounds {
     let index = kb.index();
     let mut planned: BTreeMap<&Name, Load> = BTreeMap::new();
     let moves = kb.bindings.moves().iter().map(|(slot, it)| (slot, &it.to));
@@ -191,7 +186,7 @@ pub(super) fn capture_sites(kb: &KnowledgeBase, now_ms: u64, growth: Growth) -> 
         *booked = booked.plus(needs(kb, slot));
     }
     let selected = index.selected_labels();
-    let booked_bps = uplinks::booked_bps(kb);
+    let booked_bps = LazyCell::new(|| uplinks::booked_bps(kb));
     let site = |(name, cluster): (&Name, &Cluster)| {
         let planned = planned.get(name).copied().unwrap_or_default();
         let growth = match growth {
@@ -227,7 +222,7 @@ pub(super) fn capture_sites(kb: &KnowledgeBase, now_ms: u64, growth: Growth) -> 
         (name.clone(), site)
     };
     Grounds {
-        clusters: kb.clusters.iter().map(site).collect(),
+        clusters: extent.of(&kb.clusters).into_iter().map(site).collect(),
         paths: kb.clusters.paths().clone(),
         ..Grounds::default()
     }

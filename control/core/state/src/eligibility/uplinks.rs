@@ -81,8 +81,8 @@ fn book_links<'n>(
 
 /// True if any cluster limits bandwidth.
 pub fn has_uplinks(kb: &KnowledgeBase) -> bool {
-    let mut clusters = kb.clusters.values();
-    kb.meta.supports(Feature::Uplinks) && clusters.any(|it| it.facts.uplink_bps.is_some())
+    let mut clusters = kb.clusters.tagged(crate::clusters::ClusterTag::Uplink);
+    kb.meta.supports(Feature::Uplinks) && clusters.any(|(_, it)| it.facts.uplink_bps.is_some())
 }
 
 /// The bookings of all applications; none in a mesh without uplinks.

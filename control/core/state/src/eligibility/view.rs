@@ -13,7 +13,7 @@ use control_model::{
     placement::{AppMeasurements, Grounds, Load, MeasuredLoss, Measurements, Reservation, Site},
 };
 
-pub use self::state::{NodeRooms, PlacementState, place_of};
+pub use self::{extent::{clusters_in_reach, clusters_in_use}, state::{NodeRooms, PlacementState, place_of}};
 use super::{
     breaks::Call,
     distances::Distances,
@@ -23,6 +23,7 @@ use super::{
 };
 use crate::base::KnowledgeBase;
 
+mod extent;
 mod scope;
 mod state;
 
@@ -194,8 +195,7 @@ impl<'a> View<'a> {
     }
 
     pub fn distances(&self) -> Rc<Distances> {
-        let estimator = self.is.estimator.as_deref().filter(|_| self.is_whole());
-        let distances = || Rc::new(Distances::of(&self.measured_grounds(), estimator));
+        let distances = || Rc::new(Distances::of(self.is.clone(), &self.grounds));
         self.distances.get_or_init(distances).clone()
     }
 
@@ -383,19 +383,13 @@ impl<'a> View<'a> {
     #[must_use]
     pub fn rtt_us(&self, a: &Name, b: &Name) -> Option<u32> {
         let estimate = || Some(self.is.estimator.as_ref()?.between(a, b)?.us);
-        self.known_rtt_us(a, b).or_else(estimate)
+        self.is.known_rtt_us(a, b).or_else(estimate)
     }
 
     /// `None` for a round trip that is measured, or not known at all.
     #[must_use]
     pub fn estimate(&self, a: &Name, b: &Name) -> Option<Estimate> {
-        match self.known_rtt_us(a, b) {
-            Some(us) => {
-                let least_us = *self.is.grounds.estimated.get(a, b)?;
-                Some(Estimate { us, least_us })
-            }
-            None => self.is.estimator.as_ref()?.between(a, b),
-        }
+        self.is.estimate(a, b, self.is.known_rtt_us(a, b))
     }
 
     /// The round trip that a latency limit is held against. For an estimate it is the lower bound, so that the search
@@ -403,15 +397,7 @@ impl<'a> View<'a> {
     pub(super) fn least_rtt_us(&self, a: &Name, b: &Name) -> Option<u32> {
         match self.estimate(a, b) {
             Some(it) => Some(it.least_us).filter(|us| *us != Distances::UNKNOWN),
-            None => self.known_rtt_us(a, b),
-        }
-    }
-
-    /// A measurement, or an estimate in stored grounds.
-    fn known_rtt_us(&self, a: &Name, b: &Name) -> Option<u32> {
-        match &self.is.round_trips {
-            Some(all) => all.between(a, b).or((a == b).then_some(0)),
-            None => self.is.grounds.rtt_us(a, b),
+            None => self.is.known_rtt_us(a, b),
         }
     }
 }

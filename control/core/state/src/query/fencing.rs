@@ -66,12 +66,13 @@ pub(crate) fn fence_end_ms(
 /// Log time by which all cut-off or lost nodes have fenced; 0 if there are none.
 #[must_use]
 pub fn fenced_ms(kb: &KnowledgeBase) -> u64 {
-    let ends = kb.clusters.iter().flat_map(|(name, cluster)| {
-        let grace_ms = longest_fence_ms(kb, name);
-        let nodes = cluster.nodes.values().map(Some);
-        nodes
-            .chain([None])
-            .filter_map(move |node| fence_end_ms(&kb.meta, cluster, node, grace_ms))
+    let ends = kb.clusters.iter().filter_map(|(name, cluster)| {
+        let ends = |grace_ms| {
+            let nodes = cluster.nodes.values().map(Some).chain([None]);
+            nodes.filter_map(move |node| fence_end_ms(&kb.meta, cluster, node, grace_ms))
+        };
+        ends(0).next()?;
+        ends(longest_fence_ms(kb, name)).max()
     });
     ends.max().unwrap_or(0)
 }

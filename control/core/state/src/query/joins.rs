@@ -8,7 +8,7 @@ use control_model::{feature::Feature, name::Name};
 use crate::{
     access::{ReusableInvitation, TokenUse},
     base::KnowledgeBase,
-    clusters::MAX_CLUSTERS,
+    clusters::max_clusters,
     outcome::Refusal,
 };
 
@@ -129,12 +129,12 @@ fn pending(kb: &KnowledgeBase, cluster: &Name, now_ms: u64) -> usize {
 }
 
 fn check_count(kb: &KnowledgeBase, cluster: &Name, pending: usize) -> Result<(), Refusal> {
-    let members = kb.clusters.len();
-    if members + pending < MAX_CLUSTERS {
+    let (members, most) = (kb.clusters.len(), max_clusters(&kb.meta));
+    if members + pending < most {
         return Ok(());
     }
     let why = format!(
-        "a mesh holds at most {MAX_CLUSTERS} clusters, and this one has {members} and {pending} invited; remove one with weft cluster leave or weft cluster join-string NAME --withdraw, add this host to a cluster with weft node join-string, or start another mesh"
+        "a mesh holds at most {most} clusters, and this one has {members} and {pending} invited; remove one with weft cluster leave or weft cluster join-string NAME --withdraw, add this host to a cluster with weft node join-string, or start another mesh"
     );
     Err(refused(cluster, why))
 }
@@ -163,7 +163,7 @@ pub(crate) fn check_room(
         return Ok(());
     }
     let why = format!(
-        "the mesh's IPv4 range {prefix} has no block left for another node: it has {}, and each node or invited cluster takes {BLOCKS_PER_NODE} or more; remove a node or cluster and wait ten minutes, or start another mesh, with up to a /12 as --prefix4",
+        "the mesh's IPv4 range {prefix} has no block left for another node: it has {}, and each node or invited cluster takes {BLOCKS_PER_NODE} or more; remove a node or cluster and wait ten minutes, or start another mesh, with up to a /12 as --prefix4, or with --no-ipv4",
         space.blocks() - 1
     );
     let cluster = cluster.clone();

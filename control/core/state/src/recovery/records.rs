@@ -137,7 +137,7 @@ impl Recovery {
                 recovery.oldest_stamp = recovery.oldest_stamp.max(stamp);
             }
         }
-        self.marks.touch_records();
+        self.marks.touch_record(app);
     }
 
     pub(crate) fn has_stamp(&self, app: &AppName) -> bool {

@@ -14,7 +14,7 @@ use control_state::{
 use netmanager_api::conditions::{Conditions, ConditionsFilter};
 use tokio::{
     sync::watch,
-    time::{Duration, Instant, sleep, sleep_until},
+    time::{Duration, Instant, sleep_until},
 };
 use tonic::Status;
 use weft_lead_leader::{
@@ -26,10 +26,12 @@ use super::{Sender, send, unavailable};
 
 /// Least interval between unrequested updates of one agent.
 const PUSH_INTERVAL: Duration = Duration::from_millis(100);
+/// Any node's new candidates wake every stream, so that interval grows by this for each cluster of the mesh.
+const PUSH_INTERVAL_PER_CLUSTER: Duration = Duration::from_micros(250);
 /// Least interval at which new tables recompute the filter, which costs as much as a table.
 const FILTER_INTERVAL: Duration = Duration::from_millis(500);
-/// The filter's least interval per cluster of the mesh, so that all streams together recompute at most 100 times a second.
-const FILTER_INTERVAL_PER_CLUSTER: Duration = Duration::from_millis(10);
+/// The filter's least interval per node in it.
+const FILTER_INTERVAL_PER_NODE: Duration = Duration::from_millis(1);
 
 /// Least interval between updates of an idle cluster's coordinates and loads, per entry in them.
 const IDLE_INTERVAL_PER_ENTRY: Duration = Duration::from_secs(30);
@@ -115,17 +117,22 @@ impl<'a> Exchange<'a> {
         mut newest: watch::Receiver<Conditions>,
         outbound: &Sender,
     ) -> Result<(), Status> {
-        let (mut rendezvous, mut applied) = (self.lead.rendezvous(), self.lead.replica.watch());
+        let (mut rendezvous, mut changes) = (self.lead.rendezvous(), self.lead.changes_for(self.cluster));
         let mut sent: Option<Conditions> = None;
         let (mut filter_at, mut sent_at) = (Instant::now(), Instant::now());
         loop {
+            let clusters = self.lead.replica.read(|base| base.clusters().len() as u32);
+            let push_at = Instant::now() + PUSH_INTERVAL.max(clusters * PUSH_INTERVAL_PER_CLUSTER);
             let pushed = async {
-                sleep(PUSH_INTERVAL.max(super::round_interval(self.lead))).await;
-                rendezvous.changed().await
+                let changed = rendezvous.changed().await;
+                // The next round of the loop may come before this one's push.
+                rendezvous.mark_changed();
+                sleep_until(push_at).await;
+                changed
             };
             let has_new_tables = async {
                 sleep_until(filter_at).await;
-                applied.changed().await
+                changes.changed().await
             };
             let answer = tokio::select! {
                 biased;
@@ -137,9 +144,12 @@ impl<'a> Exchange<'a> {
                     self.ask(conditions).await?
                 }
                 Ok(()) = has_new_tables, if sent.is_some() => {
-                    let clusters = self.lead.replica.read(|base| base.clusters().len() as u32);
-                    filter_at = Instant::now() + FILTER_INTERVAL.max(clusters * FILTER_INTERVAL_PER_CLUSTER);
-                    self.update_filter();
+                    let nodes = self.filter.nodes.len() as u32;
+                    filter_at = Instant::now() + FILTER_INTERVAL.max(nodes * FILTER_INTERVAL_PER_NODE);
+                    // New backends matter only for the next answer.
+                    if self.may_have_other_peers() {
+                        self.update_filter();
+                    }
                     None
                 }
                 Ok(()) = pushed, if sent.is_some() => None,
@@ -187,6 +197,18 @@ impl<'a> Exchange<'a> {
                 Ok(None)
             }
         }
+    }
+
+    fn may_have_other_peers(&self) -> bool {
+        self.lead.replica.read(|base| {
+            let seen = self.seen.unwrap_or(0);
+            match base.tables_changed(self.cluster, seen) {
+                DirtyTables::Nodes(nodes) => {
+                    !(nodes.iter()).all(|it| base.keeps_structure(self.cluster, it, seen))
+                }
+                DirtyTables::All => true,
+            }
+        })
     }
 
     /// Recomputes the filter if the tables may have changed.

@@ -116,19 +116,23 @@ pub(super) async fn keep(
     mut held: Stamps,
     outbound: &Sender,
 ) -> Result<(), Status> {
-    let (mut applied, mut seen) = (lead.replica.watch(), None);
+    let (mut changes, mut seen) = (lead.changes_for(cluster), None);
     loop {
-        applied.mark_unchanged();
+        changes.mark_unchanged();
         let due = lead.replica.read(|base| {
             let is_held =
                 base.recovery().is_relearning() || base.clusters().is_unheard(base.meta(), cluster);
-            let is_new = seen.is_none_or(|it| base.records_changed(cluster, it));
+            // No mark points here for an application that has left.
+            let is_outdated = |it: (&AppName, &u64)| base.recovery().stamp(it.0) > *it.1;
+            let is_new = seen.is_none_or(|it| base.records_changed(cluster, it))
+                || held.iter().any(is_outdated);
             (is_new && !is_held).then(|| (base.meta().index(), due(base, cluster, &held)))
         });
         seen = due.as_ref().map(|it| it.0).or(seen);
+        let keys = std::sync::LazyLock::new(|| keys(lead));
         for (app, record) in due.into_iter().flat_map(|it| it.1) {
             let record = record.and_then(|it| {
-                let sealed = seal::seal(keys(lead).first()?, it.pack()).ok()?;
+                let sealed = seal::seal(keys.first()?, it.pack()).ok()?;
                 let stamp = it.stamp;
                 Some(SealedRecord { stamp, sealed })
             });
@@ -140,7 +144,7 @@ pub(super) async fn keep(
                 send(outbound, ToAgent::Record(app, record)).await?;
             }
         }
-        next_round(lead, &mut applied).await?;
+        next_round(&mut changes).await;
     }
 }
 

@@ -1,6 +1,7 @@
 //! Computes the updates for an agent's stream: assignments and node tables.
 //!
-//! Only tables that the Knowledge Base marks as changed are projected.
+//! Only tables that the Knowledge Base marks as changed are projected. Those in which only backends have changed get one
+//! patch together.
 //!
 //! A table that shows the same as the one before is not sent again, except while a migration waits for its nodes to
 //! acknowledge a newer revision, and in a new incarnation.
@@ -8,26 +9,30 @@
 use std::{
     collections::BTreeMap,
     hash::{BuildHasher, RandomState},
+    time::Duration,
     vec,
 };
 
-use control_api::stream::{Assignments, ResumePoint, ToAgent};
+use control_api::stream::{Assignments, ResumePoint, TablePatch, ToAgent};
 use control_model::{
     host::ManagedBy,
-    name::{Atom, Name},
+    name::{Atom, Name, ServiceName},
 };
 use control_state::{
     assignment,
     base::{DirtyTables, KnowledgeBase},
-    bindings::migration,
     query::{copies, data},
-    table::{self, Revision, Table},
+    table::{self, Revision, Service, Table},
 };
 
 use crate::revoked::RevocationFilter;
 
 /// Tables projected per hold of the replica's lock.
 const AT_ONCE: usize = 8;
+/// A table with more peers, such as an anchor's, takes as long as many others.
+const MANY_PEERS: usize = 1_000;
+/// The pause after a round, per peer of its largest table. Every node that comes changes such a table.
+const PAUSE_PER_PEER: Duration = Duration::from_micros(100);
 
 /// A state of the Knowledge Base, (incarnation, log index).
 type State = (u64, u64);
@@ -42,6 +47,10 @@ const SOURCE_HASH: &str = env!("WEFT_TABLES");
 pub(crate) struct SentState {
     /// The agent has no stored state.
     pub(crate) is_blank_agent: bool,
+    pub(crate) takes_patches: bool,
+    /// The most peers of any table so far, and of one in the latest round.
+    most_peers: usize,
+    round_peers: usize,
     orders: Option<SentAssignments>,
     /// Fingerprint of the revocation list last sent.
     revoked_print: Option<String>,
@@ -58,6 +67,7 @@ struct Round {
     upto: State,
     /// The nodes whose tables are still to be looked at.
     nodes: vec::IntoIter<Atom>,
+    patch: Option<TablePatch>,
 }
 
 /// A digest of the agent's assignments. Full copies for all clusters would outgrow the Knowledge Base.
@@ -73,8 +83,17 @@ struct SentAssignments {
 #[derive(Debug)]
 struct SentTable {
     revision: Revision,
-    /// Keyed per stream, so that collisions cannot be crafted.
+    /// Of all but the services' entries. Keyed per stream, so that collisions cannot be crafted.
     hash: u64,
+    entries: Vec<SentEntry>,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+struct SentEntry {
+    name: ServiceName,
+    /// Without its callers.
+    hash: u64,
+    is_patchable: bool,
 }
 
 impl SentState {
@@ -122,7 +141,7 @@ impl SentState {
         if self.is_held(base, cluster) {
             return self.first_tables(base, cluster);
         }
-        let nodes = self.changed_nodes(base, cluster).into_iter();
+        let mut nodes = self.changed_nodes(base, cluster);
         let upto = state(base);
         if self
             .seen
@@ -132,9 +151,59 @@ impl SentState {
             self.tables.clear();
             self.orders = None;
         }
-        self.round = Some(Round { upto, nodes });
+        self.round_peers = 0;
+        let patch = self.patch(base, cluster, &mut nodes);
+        let nodes = nodes.into_iter();
+        self.round = Some(Round { upto, nodes, patch });
         let stops = self.has_much().then(|| self.new_stops(base, cluster));
         stops.flatten()
+    }
+
+    /// Takes the nodes out of `nodes` that a patch brings up to date. Returns that, unless it changes nothing.
+    fn patch(
+        &mut self,
+        base: &KnowledgeBase,
+        cluster: &Name,
+        nodes: &mut Vec<Atom>,
+    ) -> Option<TablePatch> {
+        let (_, seen) = self.seen.filter(|_| self.takes_patches)?;
+        let (revision, awaited) = (base.meta().revision(), base.bindings().awaited_revision());
+        let mut services = BTreeMap::<ServiceName, (Service, u64)>::new();
+        let mut patched = Vec::new();
+        let mut patch = |node: &Atom| {
+            let sent = self.tables.get_mut(node);
+            let sent = sent.filter(|_| base.keeps_structure(cluster, node, seen))?;
+            let mut changed = Vec::new();
+            for entry in &mut sent.entries {
+                if !base.entry_changed(&entry.name, seen) {
+                    continue;
+                }
+                entry.is_patchable.then_some(())?;
+                if !services.contains_key(&entry.name) {
+                    let service = table::entry(base, cluster, &entry.name)?;
+                    let hash = self.keys.hash_one(&service);
+                    services.insert(entry.name.clone(), (service, hash));
+                }
+                changed.push((&mut entry.hash, services[&entry.name].1));
+            }
+            if changed.iter().any(|it| *it.0 != it.1) || Some(sent.revision) < awaited {
+                changed.into_iter().for_each(|it| *it.0 = it.1);
+                sent.revision = revision;
+                patched.push(node.to_string());
+            }
+            Some(())
+        };
+        nodes.retain(|node| patch(node).is_none());
+        (!patched.is_empty()).then(|| TablePatch {
+            revision,
+            nodes: patched,
+            services: services.into_values().map(|it| it.0).collect(),
+        })
+    }
+
+    /// The least time between the round that has ended and the next.
+    pub(crate) fn pause(&self) -> Duration {
+        PAUSE_PER_PEER * self.round_peers as u32
     }
 
     /// True while the cluster may know more than the leads. An agent without state reports only after its first orders.
@@ -180,16 +249,21 @@ impl SentState {
     /// Whether the round takes long.
     pub(crate) fn has_much(&self) -> bool {
         let nodes = self.round.as_ref().map(|round| round.nodes.len());
-        nodes.is_some_and(|nodes| nodes > AT_ONCE)
+        nodes.is_some_and(|nodes| nodes > AT_ONCE || nodes > 0 && self.most_peers > MANY_PEERS)
     }
 
     /// Continues the round and returns its next messages.
     pub(crate) fn look(&mut self, base: &KnowledgeBase, cluster: &Name) -> Vec<ToAgent> {
-        let Some(mut round) = self.round.take().filter(|_| !self.is_held(base, cluster)) else {
+        let Some(mut round) = self.round.take() else {
             return Vec::new();
         };
+        if self.is_held(base, cluster) {
+            // Its digests count as sent.
+            return round.patch.map(ToAgent::Patch).into_iter().collect();
+        }
         let tables = self.new_tables(base, cluster, round.nodes.by_ref().take(AT_ONCE));
         let tables = (!tables.is_empty()).then_some(ToAgent::Tables(tables));
+        let tables = round.patch.take().map(ToAgent::Patch).into_iter().chain(tables);
         if round.nodes.len() > 0 {
             self.round = Some(round);
             let stops = self.new_stops(base, cluster);
@@ -198,7 +272,7 @@ impl SentState {
         let orders = self.new_orders(base, cluster).map(ToAgent::Assignments);
         self.seen = Some(round.upto);
         // The tables first: an instance that starts finds its node's services known.
-        tables.into_iter().chain(orders).collect()
+        tables.chain(orders).collect()
     }
 
     fn new_orders(&mut self, base: &KnowledgeBase, cluster: &Name) -> Option<Assignments> {
@@ -272,15 +346,15 @@ impl SentState {
         cluster: &Name,
         nodes: impl Iterator<Item = Atom>,
     ) -> BTreeMap<String, Table> {
-        let awaited = awaited_revision(base);
+        let awaited = base.bindings().awaited_revision();
         let mut new = BTreeMap::new();
         for node in nodes {
-            let Some(table) = table::project(base, cluster, &node) else {
+            let Some(mut table) = table::project(base, cluster, &node) else {
                 self.tables.remove(&node);
                 continue;
             };
             let name = node.to_string();
-            if self.is_new(node, &table, awaited) {
+            if self.is_new(node, &mut table, awaited) {
                 new.insert(name, table);
             }
         }
@@ -288,22 +362,34 @@ impl SentState {
     }
 
     /// Notes a table that is to be sent: one that shows something else than the last, or is awaited.
-    fn is_new(&mut self, node: Atom, table: &Table, awaited: Option<Revision>) -> bool {
-        let shown = (
-            &table.mesh,
-            &table.node,
-            &table.peers,
-            &table.services,
-            &table.served,
-        );
-        let hash = self.keys.hash_one(shown);
-        let last = self.tables.get(&node);
-        if last.is_some_and(|last| last.hash == hash && Some(last.revision) >= awaited) {
-            return false;
+    fn is_new(&mut self, node: Atom, table: &mut Table, awaited: Option<Revision>) -> bool {
+        self.round_peers = self.round_peers.max(table.peers.len());
+        self.most_peers = self.most_peers.max(table.peers.len());
+        let callers = Vec::from_iter(table.services.iter().map(|it| &it.callers));
+        let rest = (&table.mesh, &table.node, &table.peers, &table.served);
+        let hash = self.keys.hash_one((rest, callers));
+        let entries = table.services.iter_mut().map(|service| {
+            let callers = service.callers.take();
+            let hash = self.keys.hash_one(&*service);
+            service.callers = callers;
+            SentEntry {
+                name: service.name.parse().expect("it was written from a name"),
+                hash,
+                is_patchable: service.is_patchable(),
+            }
+        });
+        let new = SentTable {
+            revision: table.revision,
+            hash,
+            entries: entries.collect(),
+        };
+        let is_known = self.tables.get(&node).is_some_and(|last| {
+            last.hash == hash && last.entries == new.entries && Some(last.revision) >= awaited
+        });
+        if !is_known {
+            self.tables.insert(node, new);
         }
-        let revision = table.revision;
-        self.tables.insert(node, SentTable { revision, hash });
-        true
+        !is_known
     }
 }
 
@@ -315,18 +401,6 @@ fn has_workers(base: &KnowledgeBase, cluster: &Name) -> bool {
 
 fn state(base: &KnowledgeBase) -> State {
     (base.meta().incarnation(), base.meta().index())
-}
-
-/// The newest revision that a running migration waits for.
-fn awaited_revision(base: &KnowledgeBase) -> Option<Revision> {
-    base.bindings()
-        .migrations()
-        .values()
-        .filter_map(|migration| match migration.state {
-            migration::State::Repointing { revision } => Some(revision),
-            _ => None,
-        })
-        .max()
 }
 
 #[cfg(test)]

@@ -6,7 +6,7 @@ use control_model::{name::AppName, usage::INTERVAL};
 use control_planner::{
     autoscale::{Autoscaler, Now},
     fleets::Waves,
-    health::{Evidence, Judge},
+    health::Evidence,
     ledger::{Account, Rates},
     measured::{Demands, Inventory, NetworkLoad, Readings, Regressions, Sampler, Smoother},
 };
@@ -17,6 +17,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval};
 use super::collect;
 use crate::{
     ask::{Answer, Ask, AskError},
+    health::Rota,
     lead::Lead,
     records::{Learnt, Records},
     usage_state::{Batch, Live, lock},
@@ -24,6 +25,8 @@ use crate::{
 
 /// The interval while no cluster reports usage, when only the ledger has work.
 const IDLE_INTERVAL: Duration = Duration::from_secs(20);
+/// The slots that are copied under one hold of the replica's lock.
+const SLOTS_AT_ONCE: usize = 8_192;
 
 #[derive(Debug)]
 struct Monitor {
@@ -33,6 +36,7 @@ struct Monitor {
     waves: Waves,
     demands: Demands,
     sampler: Sampler,
+    rota: Rota,
     live: Arc<Live>,
     learnt: Arc<Learnt>,
 }
@@ -48,6 +52,7 @@ impl Monitor {
             waves,
             demands: Demands::default(),
             sampler: Sampler::default(),
+            rota: Rota::default(),
             live: Arc::default(),
             learnt,
         }
@@ -116,7 +121,12 @@ pub(super) async fn run(lead: &Lead) {
         let (replica, log_now_ms) = (lead.replica.clone(), lead.log_now_ms());
         let mut records = lock(&lead.usage.records).clone();
         let stepped = lead.workers.work(move || {
-            let inventory = replica.read(|base| Inventory::of(base, log_now_ms));
+            let mut inventory = replica.read(|base| Inventory::without_instances(base, log_now_ms));
+            let mut add = |first| replica.read(|it| inventory.add_instances(it, first, SLOTS_AT_ONCE));
+            let mut next = add(None);
+            while next.is_some() {
+                next = add(next);
+            }
             let (mut commands, rates) = monitor.step(&inventory, &reports, now);
             // A wave must not use up its pause while no calls are reported.
             commands.extend(replica.read(|base| match Mode::of(base) {
@@ -130,7 +140,7 @@ pub(super) async fn run(lead: &Lead) {
                 measurements: &monitor.learnt.measurements,
                 calls: Some(&monitor.live.calls),
             };
-            let health = replica.read(|base| Judge::of_mesh(base, evidence, log_now_ms).services());
+            let health = monitor.rota.judge(&replica, &evidence, log_now_ms);
             let baseline = records.events.baseline();
             let found = replica.read(|base| baseline.observe(base, measured, &health, now.unix_ms));
             if let Some(events) = records.events.with(found, now.unix_ms) {

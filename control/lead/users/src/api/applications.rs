@@ -330,7 +330,7 @@ fn committed(
     );
     let measurements = lead.measurements();
     let application = |(goal, result): (&Arc<Goal>, &ApplyResult)| {
-        let copy = |base: &KnowledgeBase| Outlook::of(base, &goal.name, now, &measurements);
+        let copy = |base: &KnowledgeBase| Outlook::of_pending(base, &goal.name, now, &measurements);
         let outlook = || lead.replica.read(copy);
         let slots = match goal.fleet {
             Some(_) => Default::default(),

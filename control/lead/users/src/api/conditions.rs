@@ -8,10 +8,11 @@ use control_api::{
     rollout::NAMED,
 };
 use control_planner::{
-    health::{Code, Condition, Judge, ServiceHealth, Severity},
+    health::{Code, Condition, ServiceHealth, Severity},
     measured::Degradation,
 };
 use weft_explain::show::units::{moment, span};
+use weft_lead_leader::health::judge;
 
 use super::{Answer, Freshness, Read, Users, measured::from_leader, params, scope::Scope};
 
@@ -50,10 +51,8 @@ async fn list<T: Send + 'static>(
     let (observed, now_ms) = (lead.observations(), lead.log_now_ms());
     let job = move |_| {
         let evidence = observed.evidence(Some(&live));
-        let (mut health, list) = lead.replica.read(|base| {
-            let health = Judge::of_mesh(base, evidence, now_ms).services();
-            (health, fresh.list(base, Vec::new()))
-        });
+        let list = lead.replica.read(|base| fresh.list(base, Vec::<T>::new()));
+        let mut health = judge(&lead.replica, None, &evidence, now_ms);
         health.retain(|it| scope.lists(it.name.namespace.as_str()));
         let items = format(health, now_ms);
         List {

@@ -1,10 +1,9 @@
 //! The route that runs the checks of `weft diagnose` on this lead's view.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::time::Duration;
 
 use axum::{Json, extract::State};
-use control_api::http::{Diagnosis, Finding, List, Node};
-use control_model::name::ServiceName;
+use control_api::http::{Diagnosis, Finding, List, Node, ServiceProblem};
 use control_planner::health::Judge;
 use control_state::base::KnowledgeBase;
 use tokio::{sync::Mutex, time::Instant};
@@ -20,7 +19,7 @@ use weft_explain::{
 };
 use weft_lead_access::problem::Refusal;
 use weft_lead_clusters::{fleet::fleet, rollout::rollout};
-use weft_lead_leader::{Lead, Live};
+use weft_lead_leader::{Lead, Live, health::judge};
 
 use super::{Answer, Freshness, Users, conditions, count, leads, measured, scope::Scope, show};
 
@@ -62,7 +61,9 @@ async fn diagnose(users: Users) -> Result<CachedDiagnosis, Refusal> {
     let mut warnings = Vec::new();
     let live = measured::from_leader(freshness(&reply), users.lead.live(None), &mut warnings).await;
     let job = move |_| {
-        let nodes = nodes(&users.lead);
+        let (observed, now_ms) = (users.lead.observations(), users.lead.log_now_ms());
+        let health = judge(&users.lead.replica, None, &observed.evidence(Some(&live)), now_ms);
+        let found = (nodes(&users.lead), conditions::find_problems(health, now_ms));
         let snapshot = Snapshot {
             now_ms: reply.received_ms,
             local: LocalCredentials::default(),
@@ -70,7 +71,7 @@ async fn diagnose(users: Users) -> Result<CachedDiagnosis, Refusal> {
                 users
                     .lead
                     .replica
-                    .read(|base| view(&users, base, &reply, nodes, (&live, warnings))),
+                    .read(|base| view(&users, base, &reply, found, (&live, warnings))),
             ),
             probes: vec![Probe {
                 address: users.lead.name.clone(),
@@ -156,24 +157,16 @@ const fn freshness(reply: &Reply) -> Freshness {
     }
 }
 
-fn shares_node(base: &KnowledgeBase, service: &ServiceName) -> bool {
-    let mut nodes = BTreeSet::new();
-    let mut bindings = base.bindings().of_service(service);
-    bindings.any(|it| !nodes.insert((&it.cluster, &it.node)))
-}
-
 /// The checks' input. They look only at services that publish a port, lack instances, share a node or are degraded, so the others are not converted.
 fn view(
     users: &Users,
     base: &KnowledgeBase,
     reply: &Reply,
-    nodes: Vec<Node>,
+    (nodes, problems): (Vec<Node>, Vec<ServiceProblem>),
     (live, warnings): (&Live, Vec<String>),
 ) -> MeshView {
     let (fresh, now_ms) = (freshness(reply), users.lead.clock.now_ms());
     let (observed, log_now_ms) = (users.lead.observations(), users.lead.log_now_ms());
-    let judge = || Judge::of_mesh(base, observed.evidence(Some(live)), log_now_ms);
-    let problems = conditions::find_problems(judge().services(), log_now_ms);
     let degraded = live
         .calls
         .services
@@ -186,30 +179,16 @@ fn view(
             live,
         ))
     });
-    let (counts, mut services) = (users.readiness.current(base), Vec::new());
-    for (app, state) in base.applications().iter() {
-        let is_waiting = counts.get(app).is_some_and(|it| it.lacks_instances());
-        for (name, goal) in &state.spec.services {
-            let name = app.service(name);
-            if is_waiting
-                || !goal.published.is_empty()
-                || goal.replicas > 1 && shares_node(base, &name)
-            {
-                services.extend(
-                    base.applications()
-                        .service(&name)
-                        .map(|it| show::service(base, &name, it)),
-                );
-            }
-        }
-    }
+    let services = super::lists::notable_services(users, base);
     let (nodes, services) = (Ok(fresh.list(base, nodes)), Ok(fresh.list(base, services)));
     let waiting = waiting_applications(&nodes, &services).into_iter();
-    let judge = judge();
+    let waiting = Vec::from_iter(waiting.filter_map(|it| it.parse().ok()));
+    let evidence = observed.evidence(Some(live));
+    let judge = Judge::of_part(base, &evidence, log_now_ms, (waiting.clone(), 0));
     MeshView {
         fleets: Vec::from_iter((base.fleets().values()).map(|it| fleet(base, it, log_now_ms))),
-        rollouts: waiting
-            .filter_map(|it| rollout(base, &judge, &it.parse().ok()?))
+        rollouts: (waiting.iter())
+            .filter_map(|it| rollout(base, &judge, it))
             .collect(),
         problems: Ok(fresh.list(base, problems)),
         status: reply.status.clone(),

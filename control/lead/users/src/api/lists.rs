@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use axum::{Json, extract::State};
 use control_api::http::{
-    Application, Binding, List, Node, PageQuery, ReadQuery, SearchQuery, Service, Status,
+    Application, Binding, List, Node, NotableQuery, PageQuery, ReadQuery, SearchQuery, Service, Status,
     WorkloadQuery,
 };
 use control_model::name::{Name, ServiceName};
@@ -59,18 +59,22 @@ pub(super) async fn applications(
 }
 
 /// The services, with their semantic service IPs. If it filters or pages, a deployer gets those of its namespaces.
-#[utoipa::path(get, path = "/v1/services", params(ReadQuery, SearchQuery, WorkloadQuery, PageQuery),
+#[utoipa::path(get, path = "/v1/services", params(ReadQuery, SearchQuery, WorkloadQuery, PageQuery, NotableQuery),
     responses((status = 200, body = List<Service>)))]
 pub(super) async fn services(
     State(users): State<Users>,
     scope: Scope,
     page: Page,
-    filter: Params<WorkloadQuery>,
+    (filter, notable): (Params<WorkloadQuery>, Params<NotableQuery>),
     query: Read,
 ) -> Answer<List<Service>> {
-    let filter = params(filter)?;
+    let (filter, notable) = (params(filter)?, params(notable)?.notable);
     if !page.is_requested() && filter == WorkloadQuery::default() {
-        let all = list(&users.lead, query, show::services).await?;
+        let items = |base: &KnowledgeBase| match notable {
+            true => notable_services(&users, base),
+            false => show::services(base),
+        };
+        let all = list(&users.lead, query, items).await?;
         return Ok(scope.confine(all, |it| &it.name));
     }
     let cluster = optional_name("cluster", filter.cluster.as_deref())?;
@@ -102,6 +106,26 @@ pub(super) async fn services(
         }
     });
     answer.await
+}
+
+/// The services that publish a port, whose application lacks instances, or whose replicas share a node.
+pub(super) fn notable_services(users: &Users, base: &KnowledgeBase) -> Vec<Service> {
+    let shares_node = |service: &ServiceName| {
+        let (mut nodes, mut bindings) = (BTreeSet::new(), base.bindings().of_service(service));
+        bindings.any(|it| !nodes.insert((&it.cluster, &it.node)))
+    };
+    let (counts, mut services) = (users.readiness.current(base), Vec::new());
+    for (app, state) in base.applications().iter() {
+        let is_waiting = counts.get(app).is_some_and(|it| it.lacks_instances());
+        for (name, goal) in &state.spec.services {
+            let name = app.service(name);
+            if is_waiting || !goal.published.is_empty() || goal.replicas > 1 && shares_node(&name) {
+                let known = base.applications().service(&name);
+                services.extend(known.map(|it| show::service(base, &name, it)));
+            }
+        }
+    }
+    services
 }
 
 /// The services with instances or exported pods in a cluster.

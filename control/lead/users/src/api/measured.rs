@@ -278,15 +278,20 @@ fn traffic(rate: Rate, policy: Option<PolicyName>) -> Traffic {
 }
 
 /// The load, calls and autoscaler of each service. A deployer sees its namespaces.
-#[utoipa::path(get, path = "/v1/loads", params(ReadQuery),
+#[utoipa::path(get, path = "/v1/loads", params(ReadQuery, control_api::http::NotableQuery),
     responses((status = 200, body = List<ServiceLoad>)))]
 pub(super) async fn loads(
     State(users): State<Users>,
     scope: Scope,
+    filter: super::Params<control_api::http::NotableQuery>,
     query: Read,
 ) -> Answer<List<ServiceLoad>> {
     let lead = users.lead.clone();
-    let mut loads = list_live(users, (scope, query), service_loads).await?;
+    let items = match super::params(filter)?.notable {
+        true => degraded_loads,
+        false => service_loads,
+    };
+    let mut loads = list_live(users, (scope, query), items).await?;
     lead.replica.read(|base| {
         for load in &mut loads.items {
             let name = load.service.parse().ok();
@@ -296,6 +301,16 @@ pub(super) async fn loads(
         }
     });
     Ok(loads)
+}
+
+/// `goals` are sorted by name.
+fn degraded_loads(goals: &[Arc<AppState>], live: &Live) -> Vec<ServiceLoad> {
+    let degraded = (live.calls.services.iter()).filter(|it| it.1.degraded.is_some());
+    let loads = degraded.filter_map(|(name, _)| {
+        let at = goals.binary_search_by(|it| it.spec.name.cmp(&name.app())).ok()?;
+        Some(service_load(name, goals[at].spec.services.get(&name.service)?, live))
+    });
+    loads.collect()
 }
 
 fn service_loads(goals: &[Arc<AppState>], live: &Live) -> Vec<ServiceLoad> {

@@ -148,7 +148,7 @@ impl Mesh {
             let mut commands = follow_up(&self.kb, &inputs, self.now_ms);
             let draft = Draft::of((&self.kb, &inputs, self.now_ms), &self.tried, None);
             let part = draft.place(|| false);
-            self.tried.extend(part.tried, self.now_ms);
+            self.tried.extend(part.tried);
             commands.extend(part.commands);
             if commands.is_empty() {
                 continue;

@@ -1,10 +1,10 @@
 //! Round-trip times between clusters, out of what their nodes report.
 
-use std::{collections::BTreeMap, iter::Peekable, sync::Arc};
+use std::{collections::{BTreeMap, BTreeSet}, iter::Peekable, sync::Arc};
 
 use control_model::{feature::Feature, name::Name};
 
-use crate::{base::KnowledgeBase, marks::NodeKey};
+use crate::{base::KnowledgeBase, clusters::Extent, marks::NodeKey};
 
 /// All times are microseconds.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -13,6 +13,8 @@ pub(super) struct ClusterRtts {
     pub(super) owners: BTreeMap<u32, NodeKey>,
     /// The minimum from each cluster to each node.
     nodes: BTreeMap<Name, BTreeMap<u32, u32>>,
+    /// The clusters that have measured to each number that no node has yet.
+    unowned: BTreeSet<(u32, Name)>,
     pub(super) clusters: RoundTrips,
 }
 
@@ -50,9 +52,10 @@ impl ClusterRtts {
         if self.owners.insert(node.number, key.clone()).is_some() {
             return;
         }
-        for (from, times) in &self.nodes {
-            if let Some(us) = times.get(&node.number) {
-                let row = self.clusters.rows.entry(from.clone()).or_default();
+        let waiting = (node.number, Name::least())..=(node.number, Name::reserved());
+        for (_, from) in self.unowned.extract_if(waiting, |_| true) {
+            if let Some(us) = self.nodes.get(&from).and_then(|it| it.get(&node.number)) {
+                let row = self.clusters.rows.entry(from).or_default();
                 note(Arc::make_mut(row), cluster, *us);
             }
         }
@@ -68,10 +71,14 @@ impl ClusterRtts {
                 *least = (*least).min(*us);
             }
         }
+        for peer in self.nodes.get(cluster).into_iter().flat_map(BTreeMap::keys) {
+            self.unowned.remove(&(*peer, cluster.clone()));
+        }
         let mut row = BTreeMap::new();
         for (peer, us) in &times {
-            if let Some((owner, _)) = self.owners.get(peer) {
-                note(&mut row, owner, *us);
+            match self.owners.get(peer) {
+                Some((owner, _)) => note(&mut row, owner, *us),
+                None => _ = self.unowned.insert((*peer, cluster.clone())),
             }
         }
         put(&mut self.nodes, cluster, times);
@@ -86,6 +93,21 @@ impl RoundTrips {
             both.max()
         } else {
             both.min()
+        }
+    }
+
+    /// The times among the clusters of `extent`.
+    pub(crate) fn within(&self, extent: &Extent) -> Self {
+        let narrowed = |(from, row): (&Name, &Arc<BTreeMap<Name, u32>>)| {
+            let times = || extent.of(row).into_iter().map(|it| (it.0.clone(), *it.1));
+            match extent {
+                Extent::Mesh => (from.clone(), row.clone()),
+                Extent::Clusters(_) => (from.clone(), Arc::new(times().collect())),
+            }
+        };
+        Self {
+            rows: extent.of(&self.rows).into_iter().map(narrowed).collect(),
+            takes_longer: self.takes_longer,
         }
     }
 

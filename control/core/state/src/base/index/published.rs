@@ -10,15 +10,18 @@ use control_model::{
 use super::Index;
 use crate::base::KnowledgeBase;
 
-/// Without empty entries, and without the namespaces that may not publish.
+/// Pairs of a service and a cluster, by either; without empty entries.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct PublishedServices {
-    clusters: BTreeMap<ServiceName, BTreeSet<Name>>,
-    services: BTreeMap<Name, BTreeSet<ServiceName>>,
+pub(super) struct ServiceClusters {
+    pub(super) clusters: BTreeMap<ServiceName, BTreeSet<Name>>,
+    pub(super) services: BTreeMap<Name, BTreeSet<ServiceName>>,
 }
 
-impl PublishedServices {
-    fn put(&mut self, service: &ServiceName, clusters: BTreeSet<Name>) {
+impl ServiceClusters {
+    pub(super) fn put(&mut self, service: &ServiceName, clusters: BTreeSet<Name>) {
+        if self.clusters.get(service) == Some(&clusters) {
+            return;
+        }
         for cluster in self.clusters.remove(service).unwrap_or_default() {
             let services = self.services.entry(cluster.clone()).or_default();
             services.remove(service);
@@ -104,7 +107,7 @@ impl Index {
 
     /// Needs the places to be current.
     pub(super) fn rebuild_published(&mut self, kb: &KnowledgeBase) {
-        self.published = PublishedServices::default();
+        self.published = ServiceClusters::default();
         for service in kb.applications.services().keys() {
             let clusters = self.clusters_to_publish_in(kb, service);
             self.published.put(service, clusters);
@@ -116,7 +119,7 @@ impl Index {
         let clusters = self.clusters_to_publish_in(kb, service);
         let before: BTreeSet<Name> = self.publishing(service).cloned().collect();
         for cluster in before.union(&clusters) {
-            self.dirt.entry(cluster.clone()).or_default().orders = kb.meta.index();
+            self.dirt_of(cluster, kb.meta.index()).orders = kb.meta.index();
         }
         if before != clusters {
             self.mark_dirty_around(kb, service);

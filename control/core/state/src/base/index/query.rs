@@ -278,6 +278,11 @@ impl Index {
         self.round_trips().between(a, b)
     }
 
+    /// The services that have bindings and belong to no fleet's member, by cluster.
+    pub fn unsited(&self) -> &BTreeMap<Name, BTreeSet<ServiceName>> {
+        &self.unsited.services
+    }
+
     /// The services with bindings that end once they are idle.
     pub fn draining(&self) -> impl Iterator<Item = &ServiceName> {
         self.draining.iter()
@@ -335,10 +340,11 @@ impl KnowledgeBase {
             .collect()
     }
 
-    /// Returns whether the records that `cluster` keeps may have changed after entry `seen`.
+    /// Returns whether the records of the applications in `cluster` may have changed after entry `seen`.
     #[must_use]
     pub fn records_changed(&self, cluster: &Name, seen: u64) -> bool {
-        self.lookup.records > seen || self.orders_changed(cluster, seen)
+        let dirt = self.lookup.dirt.get(cluster);
+        dirt.is_some_and(|it| it.records > seen) || self.orders_changed(cluster, seen)
     }
 
     /// Whether the assignments of `cluster` may have changed after entry `seen`.
@@ -363,8 +369,22 @@ impl KnowledgeBase {
             .get(cluster)
             .filter(|dirt| dirt.tables > seen);
         let nodes = dirt.into_iter().flat_map(|dirt| &dirt.nodes);
-        let newer = nodes.filter(|(_, at)| **at > seen);
+        let newer = nodes.filter(|(_, it)| it.table > seen);
         DirtyTables::Nodes(newer.map(|(node, _)| node.clone()).collect())
+    }
+
+    /// True if a node's table can have changed after entry `seen` only in the [entries](Self::entry_changed) of services.
+    #[must_use]
+    pub fn keeps_structure(&self, cluster: &Name, node: &Atom, seen: u64) -> bool {
+        let marks = (self.lookup.dirt.get(cluster)).and_then(|it| it.nodes.get(node));
+        let all = self.lookup.everything.max(self.lookup.all_tables);
+        self.is_settled() && all <= seen && marks.is_none_or(|it| it.structure <= seen)
+    }
+
+    /// True if a service's [entry](crate::table::entry) may have changed after `seen`, in the tables that keep their structure.
+    #[must_use]
+    pub fn entry_changed(&self, service: &ServiceName, seen: u64) -> bool {
+        self.lookup.entries.get(service) > Some(&seen)
     }
 
     /// The last entry that may have changed an application's goals, bindings or usable clusters.
@@ -372,9 +392,24 @@ impl KnowledgeBase {
     pub fn touched_index(&self, app: &AppName) -> u64 {
         let touched = self.lookup.applications.get(app);
         let touched = touched.copied().unwrap_or_default();
-        touched
-            .max(self.lookup.standing)
-            .max(self.lookup.everything)
+        let is_member = (self.applications.get(app)).is_some_and(|it| it.spec.member.is_some());
+        let mesh = match is_member {
+            true => self.rebuilt_index(),
+            false => self.standing_index(),
+        };
+        touched.max(mesh)
+    }
+
+    /// The last entry that may have changed anything.
+    #[must_use]
+    pub fn rebuilt_index(&self) -> u64 {
+        self.lookup.everything
+    }
+
+    /// The last entry that may have changed which clusters, nodes and paths are usable.
+    #[must_use]
+    pub fn standing_index(&self) -> u64 {
+        self.lookup.standing.max(self.lookup.everything)
     }
 
     #[must_use]

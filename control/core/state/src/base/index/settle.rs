@@ -36,6 +36,8 @@ impl KnowledgeBase {
 
     /// Brings the index up to date with the parts' marks.
     pub fn settle(&mut self) {
+        self.clusters.retag();
+        self.bindings.retag();
         let mut changes = Vec::new();
         self.meta.drain_marks(&mut changes);
         self.bindings.drain_marks(&mut changes);
@@ -78,8 +80,8 @@ impl KnowledgeBase {
                 Change::Object(key) => self.lookup.mark(key, at),
                 Change::Tables => self.meta.revise_tables(),
                 Change::Facts => self.lookup.facts = at,
-                Change::Standing => self.lookup.standing = at,
-                Change::Records => self.lookup.records = at,
+                Change::Standing(cluster) => _ = touched.standing.insert(cluster),
+                Change::Record(name) => _ = touched.records.insert(name),
                 Change::Everything => touched.everything = true,
                 Change::Application(name) => _ = touched.applications.insert(name),
                 Change::Service(name, touch) => touched.add_service(name, touch),

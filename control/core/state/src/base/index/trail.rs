@@ -5,7 +5,9 @@
 
 use std::collections::VecDeque;
 
-use super::Index;
+use control_model::name::Name;
+
+use super::{DirtyMarks, Index};
 use crate::{base::KnowledgeBase, marks::ObjectKey};
 
 /// About 10 MB of keys. That covers ten seconds at thousands of changes a second, or over an hour in a mesh of a few
@@ -13,15 +15,20 @@ use crate::{base::KnowledgeBase, marks::ObjectKey};
 const KEPT: usize = 1 << 16;
 
 /// Changed keys, each with its log index.
-#[derive(Debug, Default)]
-pub(super) struct Trail {
+#[derive(Debug)]
+pub(super) struct Trail<K> {
     /// The trail is complete after this entry; `None` before the first.
     since: Option<u64>,
-    names: VecDeque<(u64, ObjectKey)>,
+    names: VecDeque<(u64, K)>,
 }
 
-impl Trail {
-    fn add(&mut self, index: u64, thing: ObjectKey) {
+impl<K> Trail<K> {
+    pub(super) const EMPTY: Self = Self {
+        since: None,
+        names: VecDeque::new(),
+    };
+
+    fn add(&mut self, index: u64, thing: K) {
         if self.names.len() >= KEPT
             && let Some((at, _)) = self.names.pop_front()
         {
@@ -29,21 +36,33 @@ impl Trail {
         }
         self.names.push_back((index, thing));
     }
+
+    /// The keys of the entries after `seen`, up to `last`; `None` if it does not reach back that far.
+    fn after(&self, seen: u64, last: u64) -> Option<impl Iterator<Item = &K>> {
+        let newer = self.names.iter().rev();
+        let newer = newer.take_while(move |(at, _)| *at > seen);
+        (self.since.unwrap_or(last) <= seen).then(|| newer.map(|(_, thing)| thing))
+    }
 }
 
 impl Index {
     /// Records that `thing` may have changed in entry `index`.
     pub(super) fn mark(&mut self, thing: ObjectKey, index: u64) {
-        let application = match &thing {
-            ObjectKey::Application(name) => Some(name.clone()),
-            ObjectKey::Service(name) => Some(name.app()),
-            ObjectKey::Binding(slot, _) | ObjectKey::Migration(slot) => Some(slot.service.app()),
-            ObjectKey::Cluster(_) | ObjectKey::Node(..) => None,
-        };
-        if let Some(name) = application {
+        if let ObjectKey::Cluster(name) = &thing {
+            self.dirt_of(name, index);
+        } else if let Some(name) = thing.application() {
             self.applications.insert(name, index);
         }
         self.trail.add(index, thing);
+    }
+
+    /// A cluster's marks, to be changed in entry `index`.
+    pub(super) fn dirt_of(&mut self, cluster: &Name, index: u64) -> &mut DirtyMarks {
+        let dirt = self.dirt.entry(cluster.clone()).or_default();
+        if std::mem::replace(&mut dirt.any, index) != index {
+            self.dirty_clusters.add(index, cluster.clone());
+        }
+        dirt
     }
 }
 
@@ -55,15 +74,22 @@ impl KnowledgeBase {
     /// nodes: these are named themselves only when they are gone.
     #[must_use]
     pub fn changed_since(&self, seen: u64) -> Option<impl Iterator<Item = &ObjectKey>> {
-        let trail = &self.lookup.trail;
-        let newer = trail.names.iter().rev();
-        let newer = newer.take_while(move |(at, _)| *at > seen);
-        (trail.since.unwrap_or(self.meta.index()) <= seen).then(|| newer.map(|(_, thing)| thing))
+        self.lookup.trail.after(seen, self.meta.index())
+    }
+
+    /// The clusters whose own state, tables, assignments or records may have changed after entry `seen`, with duplicates;
+    /// `None` stands for all.
+    #[must_use]
+    pub fn clusters_changed_since(&self, seen: u64) -> Option<impl Iterator<Item = &Name>> {
+        let all = self.lookup.everything.max(self.lookup.all_tables);
+        let some = self.lookup.dirty_clusters.after(seen, self.meta.index());
+        some.filter(|_| self.is_settled() && all <= seen)
     }
 
     /// Starts recording after the last applied entry.
     pub(crate) fn begin_trail(&mut self) {
         self.lookup.trail.since.get_or_insert(self.meta.index());
+        (self.lookup.dirty_clusters.since).get_or_insert(self.meta.index());
     }
 }
 

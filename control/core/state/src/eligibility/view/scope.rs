@@ -12,12 +12,12 @@ use control_model::{
 };
 
 use super::View;
-use crate::query::data;
+use crate::{eligibility::distances::MAX_DENSE, query::data};
 
 impl View<'_> {
     /// True if the mesh has too many clusters to search them all for each application.
     pub fn is_large(&self) -> bool {
-        self.is.grounds.clusters.len() > SMALL_MESH
+        self.is.round_trips.is_some() || self.is.grounds.clusters.len() > SMALL_MESH
     }
 
     /// True if a named partition excludes the cluster from this search.
@@ -33,7 +33,7 @@ impl View<'_> {
             loss: self.is.grounds.loss.clone(),
             ..Grounds::default()
         };
-        self.copy_scope(scope, &mut grounds);
+        self.copy_sites(scope, &mut grounds);
         Self {
             grounds: Arc::new(grounds),
             outside: Rc::new(scope.outside.clone()),
@@ -130,7 +130,7 @@ impl View<'_> {
         declared.map(|it| &it.cluster).chain(measured).collect()
     }
 
-    pub(super) fn is_whole(&self) -> bool {
+    fn is_whole(&self) -> bool {
         Arc::ptr_eq(&self.grounds, &self.is.grounds)
     }
 
@@ -148,7 +148,7 @@ impl View<'_> {
     }
 
     /// The view's grounds with their measured round trips.
-    pub(super) fn measured_grounds(&self) -> Arc<Grounds> {
+    fn measured_grounds(&self) -> Arc<Grounds> {
         match self.is.round_trips.as_ref().filter(|_| self.is_whole()) {
             Some(round_trips) => Arc::new(Grounds {
                 rtt_us: round_trips.all(),
@@ -185,13 +185,19 @@ impl View<'_> {
         grounds
     }
 
-    /// Adds the clusters of `scope` and the round trips among them.
-    fn copy_scope(&self, scope: &Scope, grounds: &mut Grounds) {
-        for a in &scope.clusters {
-            if let Some(site) = self.is.grounds.clusters.get(a) {
-                let known = grounds.clusters.entry(a.clone());
+    fn copy_sites(&self, scope: &Scope, grounds: &mut Grounds) {
+        for name in &scope.clusters {
+            if let Some(site) = self.is.grounds.clusters.get(name) {
+                let known = grounds.clusters.entry(name.clone());
                 known.or_insert_with(|| site.clone());
             }
+        }
+    }
+
+    /// Adds the clusters of `scope` and, unless they are very many, the round trips among them.
+    fn copy_scope(&self, scope: &Scope, grounds: &mut Grounds) {
+        self.copy_sites(scope, grounds);
+        for a in (scope.clusters.iter()).filter(|_| scope.clusters.len() <= MAX_DENSE) {
             for b in scope.clusters.range(a..) {
                 self.copy_round_trip(a, b, grounds);
             }

@@ -14,9 +14,10 @@ use control_model::{
 
 use crate::{
     base::{KnowledgeBase, RoundTrips},
+    clusters::Extent,
     eligibility::{
         breaks::{Call, Calls},
-        estimates::Estimator,
+        estimates::{Estimate, Estimator},
         inputs::{Growth, capture, capture_sites},
         traffic,
     },
@@ -36,6 +37,8 @@ pub struct PlacementState {
     pub(super) placed: BTreeMap<ServiceName, BTreeMap<u32, Name>>,
     pub(super) calls: Calls,
     pub nodes: Arc<NodeRooms>,
+    /// The clusters that were captured.
+    pub extent: Arc<Extent>,
 }
 
 /// The facts of single nodes on which an update decides to stop an instance for room. An excerpt lacks them.
@@ -47,9 +50,10 @@ pub struct NodeRooms {
 }
 
 impl NodeRooms {
-    fn of(kb: &KnowledgeBase, now_ms: u64) -> Self {
+    fn of(kb: &KnowledgeBase, now_ms: u64, extent: &Extent) -> Self {
         let (index, mut rooms) = (kb.index(), Self::default());
-        for (name, cluster) in kb.clusters.iter().filter(|it| !kb.clusters.is_lost(it.0)) {
+        let clusters = extent.of(&kb.clusters).into_iter();
+        for (name, cluster) in clusters.filter(|it| !kb.clusters.is_lost(it.0)) {
             let booked = index
                 .promised(name)
                 .map(|(node, load)| ((name.clone(), node.into()), load));
@@ -87,18 +91,30 @@ pub fn place_of<'a>(kb: &'a KnowledgeBase, slot: &Slot) -> Option<&'a Name> {
     binding.takes_room(&kb.meta).then_some(&binding.cluster)
 }
 
+/// The measured figures of some applications.
+pub(super) fn measured(
+    applications: &[&AppName],
+    all: &Measurements,
+) -> BTreeMap<AppName, Arc<AppMeasurements>> {
+    let known = (applications.iter()).filter_map(|app| all.applications.get_key_value(*app));
+    known.map(|it| (it.0.clone(), it.1.clone())).collect()
+}
+
 impl PlacementState {
     pub(super) fn of(kb: &KnowledgeBase, now_ms: u64, measurements: &Measurements) -> Self {
-        Self::capture(kb, now_ms, measurements, measurements.applications.clone())
+        Self::capture(kb, now_ms, measurements, measurements.applications.clone(), Extent::Mesh)
             .with_all_slots(kb)
     }
 
     pub(super) fn by(grounds: Arc<Grounds>, kb: &KnowledgeBase) -> Self {
-        let is = Self {
+        Self::on(grounds).with_all_slots(kb)
+    }
+
+    pub(super) fn on(grounds: Arc<Grounds>) -> Self {
+        Self {
             grounds,
             ..Self::default()
-        };
-        is.with_all_slots(kb)
+        }
     }
 
     /// The clusters without any slots, in time linear in the nodes.
@@ -107,10 +123,11 @@ impl PlacementState {
         now_ms: u64,
         all: &Measurements,
         measured: BTreeMap<AppName, Arc<AppMeasurements>>,
+        extent: Extent,
     ) -> Self {
         let is_large = kb.clusters.len() > SMALL_MESH;
         let mut grounds = match is_large {
-            true => capture_sites(kb, now_ms, Growth::Pools),
+            true => capture_sites(kb, now_ms, Growth::Pools, &extent),
             false => capture(kb, now_ms),
         };
         if kb.meta.supports(Feature::Measurements) {
@@ -119,10 +136,11 @@ impl PlacementState {
         grounds.loss = all.loss.clone();
         traffic::capture(&mut grounds, kb, all, now_ms);
         Self {
+            round_trips: is_large.then(|| kb.index().round_trips().within(&extent)),
+            estimator: Estimator::of(kb, grounds.clusters.keys(), now_ms).map(Arc::new),
+            nodes: Arc::new(NodeRooms::of(kb, now_ms, &extent)),
             grounds: Arc::new(grounds),
-            round_trips: is_large.then(|| kb.index().round_trips().clone()),
-            estimator: Estimator::of(kb, kb.clusters.keys(), now_ms).map(Arc::new),
-            nodes: Arc::new(NodeRooms::of(kb, now_ms)),
+            extent: Arc::new(extent),
             ..Self::default()
         }
     }
@@ -131,7 +149,7 @@ impl PlacementState {
     #[must_use]
     pub fn with_growth(mut self, kb: &KnowledgeBase, now_ms: u64, growth: Growth) -> Self {
         if growth != Growth::Pools {
-            let mut grown = capture_sites(kb, now_ms, growth).clusters;
+            let mut grown = capture_sites(kb, now_ms, growth, &self.extent).clusters;
             for (name, site) in &mut grown {
                 let before = self.grounds.clusters.get(name);
                 site.uplink_load = before.map_or([None; 2], |it| it.uplink_load);
@@ -167,18 +185,46 @@ impl PlacementState {
         applications: impl Iterator<Item = &'a AppName>,
         measurements: &Measurements,
     ) -> Self {
-        let applications: Vec<&AppName> = applications.collect();
-        let measured = applications.iter().filter_map(|app| {
-            let figures = measurements.applications.get(*app)?;
-            Some((AppName::clone(app), figures.clone()))
-        });
-        let mut is = Self::capture(kb, now_ms, measurements, measured.collect());
-        for app in applications {
-            is.note_around(kb, app);
-            let calls = is.note_calls(kb, app);
-            is.note_ends(kb, &calls);
+        let applications = Vec::from_iter(applications);
+        Self::within(kb, now_ms, &applications, measurements, Extent::Mesh)
+    }
+
+    /// [`Self::measured_around`], without the clusters beyond `extent`.
+    pub fn within(
+        kb: &KnowledgeBase,
+        now_ms: u64,
+        applications: &[&AppName],
+        measurements: &Measurements,
+        extent: Extent,
+    ) -> Self {
+        let own = measured(applications, measurements);
+        Self::capture(kb, now_ms, measurements, own, extent).with_slots_around(kb, applications)
+    }
+
+    pub(super) fn with_slots_around(mut self, kb: &KnowledgeBase, apps: &[&AppName]) -> Self {
+        for app in apps {
+            self.note_around(kb, app);
+            let calls = self.note_calls(kb, app);
+            self.note_ends(kb, &calls);
         }
-        is
+        self
+    }
+
+    /// A measurement, or an estimate in stored grounds.
+    pub(crate) fn known_rtt_us(&self, a: &Name, b: &Name) -> Option<u32> {
+        match &self.round_trips {
+            Some(all) => all.between(a, b).or((a == b).then_some(0)),
+            None => self.grounds.rtt_us(a, b),
+        }
+    }
+
+    /// The estimate for a pair with this [known](Self::known_rtt_us) round trip.
+    pub(crate) fn estimate(&self, a: &Name, b: &Name, known_us: Option<u32>) -> Option<Estimate> {
+        let Some(us) = known_us else {
+            return self.estimator.as_ref()?.between(a, b);
+        };
+        let least_us = *self.grounds.estimated.get(a, b)?;
+        Some(Estimate { us, least_us })
     }
 
     pub(super) fn has_breaks(&self) -> bool {
@@ -222,6 +268,9 @@ impl PlacementState {
 
     pub(super) fn note_services(&mut self, kb: &KnowledgeBase, services: &BTreeSet<ServiceName>) {
         for service in services {
+            if self.placed.contains_key(service) {
+                continue;
+            }
             let bound = kb.bindings.range(service.slots()).map(|(slot, _)| slot);
             let planned = kb
                 .bindings
