@@ -38,7 +38,11 @@ use control_model::{
     volume::{VolumeId, VolumeReport},
 };
 pub use generated::{lead_door_client::LeadDoorClient, lead_door_server};
-use netmanager_api::{conditions::Conditions, dial::HostPort, table::{Revision, Service, Table}};
+use netmanager_api::{
+    conditions::Conditions,
+    dial::HostPort,
+    table::{Revision, Service, Table},
+};
 use serde::{Deserialize, Serialize};
 use weft_identity::Revoked;
 

@@ -23,10 +23,7 @@ use nix::{
 use serde_json::Value;
 use tokio::time::Instant;
 use weft_identity::{Credentials, Role};
-use weft_rig::{
-    command::stdout_of,
-    leads::{ADMIN, LeadGroup, NAMES},
-};
+use weft_rig::leads::{ADMIN, LeadGroup, NAMES};
 
 use self::{
     apart::LeadNetwork,
@@ -118,16 +115,10 @@ impl Leads {
 
     /// The credentials of a cluster's agent.
     pub fn agent(&self, cluster: &str) -> Result<PathBuf> {
-        let out = format!("agent-{cluster}");
-        let cert = [
-            "cert", "issue", "--ca", "ca", "--role", "agent", "--name", "agent",
-        ];
-        stdout_of(
-            self.group
-                .weft(&cert)
-                .args(["--cluster", cluster, "--out", &out]),
-        )?;
-        Ok(self.group.path(&out))
+        let out = self.group.path(&format!("agent-{cluster}"));
+        let cluster = cluster.to_owned();
+        weft_lead_authority::issue(&self.group.path("ca"), Role::Agent { cluster }, &out)?;
+        Ok(out)
     }
 
     /// Waits until a lead serves an up-to-date read of `path`.

@@ -4,7 +4,10 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use control_api::{declared::Exports, stream::{Assignments, TablePatch}};
+use control_api::{
+    declared::Exports,
+    stream::{Assignments, TablePatch},
+};
 use control_model::{
     declared::ExportedPod,
     report::{EndpointFact, InstanceReport, Report},

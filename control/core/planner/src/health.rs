@@ -228,7 +228,9 @@ impl<'a> Judge<'a> {
         self.near_view.get_or_init(|| {
             let names = Vec::from_iter(self.scope.iter().flatten());
             match clusters_in_use(self.kb, &names, self.evidence.measurements) {
-                extent @ Extent::Clusters(_) if self.scope.is_some() => self.view_within(&names, extent),
+                extent @ Extent::Clusters(_) if self.scope.is_some() => {
+                    self.view_within(&names, extent)
+                }
                 _ => self.whole_view().clone(),
             }
         })

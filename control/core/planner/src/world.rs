@@ -100,7 +100,11 @@ struct Streams {
 }
 
 /// Asserts that the entries that have changed since `seen` turn a node's table into the present one.
-fn check_entries((kb, cluster, seen): (&KnowledgeBase, &Name, u64), mut old: table::Table, new: &table::Table) {
+fn check_entries(
+    (kb, cluster, seen): (&KnowledgeBase, &Name, u64),
+    mut old: table::Table,
+    new: &table::Table,
+) {
     for service in &mut old.services {
         let name = service.name.parse().unwrap();
         if !kb.entry_changed(&name, seen) {
@@ -125,7 +129,10 @@ impl Streams {
                 && !woken.any(|it| it == name)
             {
                 assert!(!kb.records_changed(name, seen), "{name} is not woken");
-                assert_eq!(kb.tables_changed(name, seen), DirtyTables::Nodes(Vec::new()));
+                assert_eq!(
+                    kb.tables_changed(name, seen),
+                    DirtyTables::Nodes(Vec::new())
+                );
             }
             let published = control_state::publish::project(kb, name);
             let orders = (assignment::project(kb, name), published);

@@ -12,7 +12,7 @@ use control_model::{
     feature::Feature,
     goal::Runtime,
     goal::external::{Forwarding, Sharing},
-    name::{InstanceId, Name, Slot},
+    name::{InstanceId, Name, ServiceName, Slot},
     report::Phase,
     table::BindingState,
 };
@@ -63,7 +63,7 @@ pub fn project(kb: &KnowledgeBase, cluster: &Name) -> Vec<Assignment> {
     let mut hashes = BTreeMap::new();
     let mut hash_of =
         |it: &Arc<Template>| *hashes.entry(Arc::as_ptr(it)).or_insert_with(|| it.hash());
-    let index = kb.index();
+    let (index, mut callees) = (kb.index(), None);
     let slots = index
         .within(cluster)
         .into_iter()
@@ -75,7 +75,7 @@ pub fn project(kb: &KnowledgeBase, cluster: &Name) -> Vec<Assignment> {
                 stops.push(stop(id, &binding.template.runtime));
             } else if !binding.is_withheld {
                 runs.push(Assignment {
-                    want: Want::Run(Box::new(run(kb, slot, *epoch, binding))),
+                    want: Want::Run(Box::new(run(kb, slot, *epoch, binding, &mut callees))),
                     id,
                     grace_ms: binding.template.runtime.stop_grace_ms(),
                     is_live: binding.state == BindingState::Active,
@@ -92,25 +92,35 @@ pub fn project(kb: &KnowledgeBase, cluster: &Name) -> Vec<Assignment> {
     stops
 }
 
-fn run(kb: &KnowledgeBase, slot: &Slot, epoch: u64, binding: &Binding) -> Run {
+/// The callees of the last instance, which the next replica shares.
+type LastCallees<'a> = Option<(&'a ServiceName, &'a Arc<Template>, Callees)>;
+
+fn run<'a>(
+    kb: &KnowledgeBase,
+    slot: &'a Slot,
+    epoch: u64,
+    binding: &'a Binding,
+    last: &mut LastCallees<'a>,
+) -> Run {
     let template = &binding.template;
-    let mut calls = Cow::Borrowed(&template.calls);
-    if template.calls_all {
-        calls
-            .to_mut()
-            .extend(kb.applications.called_siblings(&slot.service));
-    }
+    last.take_if(|it| *it.0 != slot.service || !Arc::ptr_eq(it.1, template));
+    let (.., callees) = last.get_or_insert_with(|| {
+        let mut calls = Cow::Borrowed(&template.calls);
+        if template.calls_all {
+            calls
+                .to_mut()
+                .extend(kb.applications.called_siblings(&slot.service));
+        }
+        let callees = Callees::of(kb, &slot.service, &binding.cluster, &calls);
+        (
+            &slot.service,
+            template,
+            callees.fit(kb, &binding.cluster, template),
+        )
+    });
     let goal = kb.applications.goal(&slot.service);
-    let Callees {
-        mut env,
-        hosts,
-        instance_hosts,
-        ..
-    } = Callees::of(kb, &slot.service, &binding.cluster, &calls).fit(
-        kb,
-        &binding.cluster,
-        template,
-    );
+    let (hosts, instance_hosts) = (callees.hosts.clone(), callees.instance_hosts.clone());
+    let mut env = callees.env.clone();
     env.extend(template.env.clone());
     env.insert("WEFT_SERVICE".to_owned(), slot.service.to_string());
     env.insert("WEFT_INSTANCE".to_owned(), slot.instance.to_string());

@@ -1,6 +1,9 @@
 //! The part that holds the clusters and their nodes. It reads the bindings and applications.
 
-use std::{collections::{BTreeMap, BTreeSet}, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use control_model::{
     facts::stated::StatedFacts,
@@ -71,7 +74,10 @@ impl Extent {
             Self::Clusters(names) if names.len() > all.len() => {
                 all.iter().filter(|it| names.contains(it.0)).collect()
             }
-            Self::Clusters(names) => names.iter().filter_map(|it| all.get_key_value(it)).collect(),
+            Self::Clusters(names) => names
+                .iter()
+                .filter_map(|it| all.get_key_value(it))
+                .collect(),
         }
     }
 }

@@ -13,7 +13,9 @@ pub use self::{
     reach::{Reach, plain_policy},
     traffic::{Caller, Room, Stream, StreamRate, streams},
     uplinks::{Bookings, book, has_uplinks, pair_bps},
-    view::{Interrupt, NodeRooms, PlacementState, View, clusters_in_reach, clusters_in_use, place_of},
+    view::{
+        Interrupt, NodeRooms, PlacementState, View, clusters_in_reach, clusters_in_use, place_of,
+    },
 };
 use crate::{base::KnowledgeBase, query::data};
 

@@ -14,7 +14,12 @@ use control_model::{
     name::Name,
     report::{Phase, Report, TerminatingPod},
 };
-use control_state::{base::KnowledgeBase, clusters::{ClusterTag, Node}, meta::Mesh, query::relearning};
+use control_state::{
+    base::KnowledgeBase,
+    clusters::{ClusterTag, Node},
+    meta::Mesh,
+    query::relearning,
+};
 
 mod host;
 mod paths;
@@ -64,10 +69,12 @@ impl<'a> Claims<'a> {
     /// The node of another cluster that has what `tag` stands for.
     fn other(&self, tag: ClusterTag, has_it: impl Fn(&Node) -> bool) -> Option<Holder<'a>> {
         let others = self.base.clusters().tagged(tag);
-        others.filter(|it| it.0 != self.cluster).find_map(|(cluster, known)| {
-            let (name, _) = known.nodes.iter().find(|it| has_it(it.1))?;
-            Some((cluster, name.as_str()))
-        })
+        others
+            .filter(|it| it.0 != self.cluster)
+            .find_map(|(cluster, known)| {
+                let (name, _) = known.nodes.iter().find(|it| has_it(it.1))?;
+                Some((cluster, name.as_str()))
+            })
     }
 
     /// Whether `node` may have a public key. A node that the cluster does not list any more has left its key to others.
@@ -77,7 +84,8 @@ impl<'a> Claims<'a> {
         }
         let own = self.own.keys.get(key).copied();
         let own = own.filter(|(_, holder)| is_listed(holder));
-        let holder = own.or_else(|| self.other(ClusterTag::key(key), |it| it.report.public_key == key));
+        let holder =
+            own.or_else(|| self.other(ClusterTag::key(key), |it| it.report.public_key == key));
         self.free(node, "the public key", holder)
     }
 
@@ -93,12 +101,21 @@ impl<'a> Claims<'a> {
         let block = self.mesh.and_then(|mesh| mesh.block_of(addr4));
         let block = block.ok_or_else(|| foreign(addr4.into()))?;
         let own = self.own.blocks.get(&block).copied();
-        let holder = own.or_else(|| self.other(ClusterTag::Block(block), |it| it.blocks4.contains_key(&block)));
+        let holder = own.or_else(|| {
+            self.other(ClusterTag::Block(block), |it| {
+                it.blocks4.contains_key(&block)
+            })
+        });
         self.free(node, addr4, holder)
     }
 
     /// Unowned values may be claimed: a restore forgets later allocations.
-    fn free(&self, node: &str, what: impl std::fmt::Display, holder: Option<Holder<'_>>) -> Result<(), String> {
+    fn free(
+        &self,
+        node: &str,
+        what: impl std::fmt::Display,
+        holder: Option<Holder<'_>>,
+    ) -> Result<(), String> {
         match holder {
             Some((cluster, other)) if (cluster, other) != (self.cluster, node) => {
                 Err(format!("{what} of node {other} of cluster {cluster}"))

@@ -1,6 +1,10 @@
 //! Propagates revocations from the Knowledge Base to the listeners, the agents and the relays.
 
-use std::{collections::BTreeMap, sync::{Arc, Weak}, time::Duration};
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Weak},
+    time::Duration,
+};
 
 use control_api::announce;
 use control_model::name::Name;
@@ -93,10 +97,12 @@ impl RevocationFilter {
                         .any(|it| holder.starts_with(*it))
             };
             // Every cluster that has joined is among the holders.
-            let holders = [&leads, &relays, &nodes, &agent].into_iter().flat_map(|it| {
-                let from = known.holders.range::<String, _>(it..);
-                from.take_while(|it| concerns(it.0))
-            });
+            let holders = [&leads, &relays, &nodes, &agent]
+                .into_iter()
+                .flat_map(|it| {
+                    let from = known.holders.range::<String, _>(it..);
+                    from.take_while(|it| concerns(it.0))
+                });
             let holders = holders.map(|it| (it.0.clone(), *it.1)).collect();
             let revoked = Revoked::of(&holders, &known.certificates, concerns);
             self.found = ClusterRevocations::new(revoked, &agent);

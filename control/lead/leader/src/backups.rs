@@ -26,6 +26,8 @@ use crate::Lead;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 const AFTER_CHANGE: Duration = Duration::from_secs(60);
+/// A backup takes time for each slot, so the pause after a change is at least this for each.
+const PAUSE_PER_SLOT: Duration = Duration::from_millis(2);
 const AT_LEAST: Duration = Duration::from_secs(3_600);
 const DAY_S: u64 = 86_400;
 /// From the first day of the Unix epoch on.
@@ -86,9 +88,10 @@ pub async fn keep(lead: Arc<Lead>, folder: PathBuf) {
     let mut last: Option<(Instant, Option<u64>)> = None;
     loop {
         beat::sleep(CHECK_INTERVAL).await;
-        let (is_empty, change) = lead.replica.read(|base| {
+        let (is_empty, slots, change) = lead.replica.read(|base| {
             (
                 base.clusters().is_empty(),
+                base.bindings().len() as u32,
                 base.access().security().audit.back().map(|it| it.index),
             )
         });
@@ -97,7 +100,7 @@ pub async fn keep(lead: Arc<Lead>, folder: PathBuf) {
                 >= if saved == change {
                     AT_LEAST
                 } else {
-                    AFTER_CHANGE
+                    AFTER_CHANGE.max(slots * PAUSE_PER_SLOT)
                 }
         });
         if !is_due || is_empty || lead.rooms.borrow().own.is_some_and(|it| it.is_short) {

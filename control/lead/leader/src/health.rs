@@ -74,7 +74,10 @@ impl Rota {
             due.extend(evidence.suspects());
             let all = base.applications().keys();
             let had_turn = |it: &&AppName| Some(*it) <= self.last.as_ref();
-            let order = all.clone().skip_while(had_turn).chain(all.take_while(had_turn));
+            let order = all
+                .clone()
+                .skip_while(had_turn)
+                .chain(all.take_while(had_turn));
             let turns = first(base, order, SLOTS_IN_TURN);
             self.last = turns.last().cloned();
             due.extend(turns);

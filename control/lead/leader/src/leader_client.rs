@@ -149,7 +149,8 @@ async fn run_routines(network: Network, mut queue: mpsc::Receiver<Routine>) {
         }
         let network = network.clone();
         under_way.spawn(async move {
-            let answers = match ask(&network, &leader, Ask::Many(asks), BatchSize::default()).await {
+            let answers = match ask(&network, &leader, Ask::Many(asks), BatchSize::default()).await
+            {
                 Ok(Answer::Many(answers)) => answers,
                 Ok(_) => Vec::new(),
                 Err(error) => vec![Err(error); replies.len()],

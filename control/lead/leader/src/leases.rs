@@ -122,7 +122,10 @@ pub(crate) fn ready(base: &KnowledgeBase) -> Vec<(Name, u64)> {
 /// Whether lost clusters' instances are bound elsewhere: not those of more than a third of the clusters (and not merely one)
 /// that vanished within one lease and are still gone. Then it is more likely that the leads are cut off than that all of them died.
 pub fn failover(base: &KnowledgeBase, lease_ms: u64) -> Failover {
-    let lost = base.clusters().lost().map(|(name, since_ms)| (since_ms, name));
+    let lost = base
+        .clusters()
+        .lost()
+        .map(|(name, since_ms)| (since_ms, name));
     let stationary = LazyCell::new(|| stationary_clusters(base));
     let is_stationary = |name: &Name| stationary.contains(name);
     let others = LazyCell::new(|| {

@@ -140,7 +140,8 @@ impl Exporter {
         let (replica, live) = (lead.replica.clone(), usage.live.clone());
         let counted = lead.workers.work(move || {
             let mut conditions = BTreeMap::new();
-            for it in crate::health::judge(&replica, None, &observed.evidence(Some(&live)), now_ms) {
+            for it in crate::health::judge(&replica, None, &observed.evidence(Some(&live)), now_ms)
+            {
                 let labels = [it.condition.code.name(), it.condition.severity.name()];
                 *conditions.entry(labels).or_default() += 1;
             }

@@ -88,7 +88,10 @@ pub(crate) async fn run(lead: Arc<Lead>) {
             // The few agents of a mesh without anchors get a new resume point with every entry.
             let changed = base.clusters_changed_since(seen.index);
             let changed = changed.filter(|_| base.clusters().anchors().is_some());
-            (Seen::of(base), changed.map(|it| BTreeSet::from_iter(it.cloned())))
+            (
+                Seen::of(base),
+                changed.map(|it| BTreeSet::from_iter(it.cloned())),
+            )
         });
         let changed = changed.filter(|_| next.mode == seen.mode);
         let changed = changed.and_then(|it| Some((it, seen.revoked_in(&next)?)));

@@ -72,7 +72,8 @@ impl LeadClient<'_> {
             return Ok(answer);
         }
         let separator = if path.contains('?') { '&' } else { '?' };
-        self.get(&format!("{path}{separator}consistent=false")).await
+        self.get(&format!("{path}{separator}consistent=false"))
+            .await
     }
 
     /// The rollouts that may wait for a container runtime.

@@ -251,7 +251,9 @@ impl Observer<'_> {
         let kb = self.kb;
         for (name, service) in kb.applications().services() {
             let scalings = service.scalings.as_deref().into_iter().flatten();
-            let times = scalings.map(|it| it.at_ms).chain([service.versions.since_ms]);
+            let times = scalings
+                .map(|it| it.at_ms)
+                .chain([service.versions.since_ms]);
             let times = times.chain(service.versions.earlier.iter().map(|it| it.since_ms));
             let mut times = times.chain(service.completed.values().map(|it| it.at_ms));
             if !times.any(|it| self.is_new(it)) || slots::activity(kb, &name.slot(0)).is_mover() {

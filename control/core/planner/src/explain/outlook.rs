@@ -35,8 +35,17 @@ impl Outlook {
 
     /// An outlook that evaluates only pending slots. Without any, it needs only the clusters in use.
     #[must_use]
-    pub fn of_pending(kb: &KnowledgeBase, app: &AppName, now_ms: u64, measured: &Measurements) -> Self {
-        let mut slots = kb.applications().get(app).into_iter().flat_map(|it| wanted_slots(it));
+    pub fn of_pending(
+        kb: &KnowledgeBase,
+        app: &AppName,
+        now_ms: u64,
+        measured: &Measurements,
+    ) -> Self {
+        let mut slots = kb
+            .applications()
+            .get(app)
+            .into_iter()
+            .flat_map(|it| wanted_slots(it));
         let extent = match slots.all(|it| place_of(kb, &it).is_some()) {
             true => clusters_in_use(kb, &[app], measured),
             false => clusters_in_reach(kb, &[app], measured),
@@ -44,7 +53,13 @@ impl Outlook {
         Self::within(kb, app, now_ms, measured, extent)
     }
 
-    fn within(kb: &KnowledgeBase, app: &AppName, now_ms: u64, measured: &Measurements, extent: Extent) -> Self {
+    fn within(
+        kb: &KnowledgeBase,
+        app: &AppName,
+        now_ms: u64,
+        measured: &Measurements,
+        extent: Extent,
+    ) -> Self {
         let now_ms = now_ms.max(kb.meta().log_time_ms());
         Self {
             app: app.clone(),

@@ -152,7 +152,12 @@ impl Inventory {
     }
 
     /// Adds the instances of `count` slots, from `first` on. Returns the next slot.
-    pub fn add_instances(&mut self, kb: &KnowledgeBase, first: Option<Slot>, count: usize) -> Option<Slot> {
+    pub fn add_instances(
+        &mut self,
+        kb: &KnowledgeBase,
+        first: Option<Slot>,
+        count: usize,
+    ) -> Option<Slot> {
         let (now_ms, start) = (self.now_ms, first.map_or(Bound::Unbounded, Bound::Included));
         let mut slots = kb.bindings().range((start, Bound::Unbounded));
         for (slot, bindings) in slots.by_ref().take(count) {

@@ -136,7 +136,9 @@ impl PlanBacklog {
                 tried.rests_until_ms(app, &InputVersions::of(state, (app, it), measurements))
             });
             closed.extend(until_ms.map(|it| (key.clone(), it)));
-            known.filter(|_| until_ms.is_none()).map(|it| (it.0, &**it.1))
+            known
+                .filter(|_| until_ms.is_none())
+                .map(|it| (it.0, &**it.1))
         });
         let backlog = Self::collect_sorted(state, (tried, measurements), open, Limits::PART);
         for (key, until_ms) in closed {

@@ -112,10 +112,7 @@ impl Draft {
             let extent = clusters_in_reach(kb, &applications, measurements);
             let excerpt = kb.excerpt_within(applications.iter().copied(), &extent);
             let places = PlacementState::within(kb, now_ms, &applications, measurements, extent);
-            (
-                excerpt,
-                places.with_growth(kb, now_ms, restless.growth),
-            )
+            (excerpt, places.with_growth(kb, now_ms, restless.growth))
         };
         Self {
             copy: (!restless.wants.is_empty()).then(copy),

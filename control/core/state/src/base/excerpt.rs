@@ -35,7 +35,10 @@ impl KnowledgeBase {
         applications: impl Iterator<Item = &'a AppName>,
         extent: &Extent,
     ) -> Self {
-        let (all, stated) = (Stored::of(self), extent.of(self.clusters.stated()).into_iter());
+        let (all, stated) = (
+            Stored::of(self),
+            extent.of(self.clusters.stated()).into_iter(),
+        );
         let mut excerpt = Stored {
             mesh: all.mesh,
             index: all.index,

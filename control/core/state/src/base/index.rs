@@ -444,7 +444,11 @@ impl Index {
     }
 
     fn put_unsited(&mut self, kb: &KnowledgeBase, service: &ServiceName) {
-        let places = self.places.get(service).into_iter().flat_map(BTreeMap::keys);
+        let places = self
+            .places
+            .get(service)
+            .into_iter()
+            .flat_map(BTreeMap::keys);
         let is_unsited = kb.applications.site_of(service).is_none();
         let clusters = places.take_while(|_| is_unsited).map(|it| it.0.clone());
         self.unsited.put(service, clusters.collect());
@@ -545,12 +549,7 @@ impl Index {
         };
         // The callers' name `instance.SERVICE` follows readiness.
         let policies = kb.applications.goal(service).map(|it| &it.policies);
-        if is_other
-            || policies.is_some_and(|it| {
-                it.iter()
-                    .any(|it| it.0 == Policy::Instance)
-            })
-        {
+        if is_other || policies.is_some_and(|it| it.iter().any(|it| it.0 == Policy::Instance)) {
             self.mark_dirty_callers(kb, service);
         }
         let before = self.places.get(service);
@@ -600,7 +599,11 @@ impl Index {
     }
 
     fn mark_dirty_orders(&mut self, kb: &KnowledgeBase, service: &ServiceName) {
-        let places = self.places.get(service).into_iter().flat_map(BTreeMap::keys);
+        let places = self
+            .places
+            .get(service)
+            .into_iter()
+            .flat_map(BTreeMap::keys);
         let mut clusters = Vec::from_iter(places.map(|it| it.0.clone()));
         clusters.dedup();
         for cluster in clusters {

@@ -19,9 +19,10 @@ use netmanager_table::Revision;
 use serde::{Deserialize, Serialize};
 
 use super::Bindings;
-use crate::{tagged::Tagged,
+use crate::{
     log_time::{LogTimes, Rewind},
     marks::ObjectKey,
+    tagged::Tagged,
 };
 
 /// The longest time that a draining binding keeps its flows.

@@ -131,7 +131,9 @@ impl Clusters {
                 true => central().collect(),
                 false => self.clusters.iter().collect(),
             };
-            let others = others.into_iter().filter(|(name, it)| may_serve(it) && !elected.contains(*name));
+            let others = others
+                .into_iter()
+                .filter(|(name, it)| may_serve(it) && !elected.contains(*name));
             let ranked = others.filter_map(|(name, it)| {
                 let ready = it.nodes.values().filter(|node| node.report.ready);
                 let oldest = ready.map(|node| node.number).min()?;

@@ -59,7 +59,11 @@ impl Distances {
         for (a, b, it) in grounds.loss.iter() {
             loss.extend(both_orders(a, b).map(|pair| (pair, *it)));
         }
-        let count = if names.len() <= MAX_DENSE { names.len() } else { 0 };
+        let count = if names.len() <= MAX_DENSE {
+            names.len()
+        } else {
+            0
+        };
         let mut matrix = vec![[0; 2]; count * count];
         for (a, b) in (0..count).flat_map(|a| (0..=a).map(move |b| (a, b))) {
             matrix[a * count + b] = look_up(&is, &names[a], &names[b]);

@@ -1,6 +1,9 @@
 //! Captures the inputs of placement from the Knowledge Base.
 
-use std::{cell::LazyCell, collections::{BTreeMap, BTreeSet}};
+use std::{
+    cell::LazyCell,
+    collections::{BTreeMap, BTreeSet},
+};
 
 use control_model::{
     feature::Feature,
@@ -177,7 +180,12 @@ pub fn capture(kb: &KnowledgeBase, now_ms: u64) -> Grounds {
 }
 
 /// Captures clusters without their round trips, in time linear in their nodes.
-pub(super) fn capture_sites(kb: &KnowledgeBase, now_ms: u64, growth: Growth, extent: &Extent) -> Grounds {
+pub(super) fn capture_sites(
+    kb: &KnowledgeBase,
+    now_ms: u64,
+    growth: Growth,
+    extent: &Extent,
+) -> Grounds {
     let index = kb.index();
     let mut planned: BTreeMap<&Name, Load> = BTreeMap::new();
     let moves = kb.bindings.moves().iter().map(|(slot, it)| (slot, &it.to));

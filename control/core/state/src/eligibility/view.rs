@@ -13,7 +13,10 @@ use control_model::{
     placement::{AppMeasurements, Grounds, Load, MeasuredLoss, Measurements, Reservation, Site},
 };
 
-pub use self::{extent::{clusters_in_reach, clusters_in_use}, state::{NodeRooms, PlacementState, place_of}};
+pub use self::{
+    extent::{clusters_in_reach, clusters_in_use},
+    state::{NodeRooms, PlacementState, place_of},
+};
 use super::{
     breaks::Call,
     distances::Distances,

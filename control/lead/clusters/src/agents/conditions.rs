@@ -117,7 +117,8 @@ impl<'a> Exchange<'a> {
         mut newest: watch::Receiver<Conditions>,
         outbound: &Sender,
     ) -> Result<(), Status> {
-        let (mut rendezvous, mut changes) = (self.lead.rendezvous(), self.lead.changes_for(self.cluster));
+        let (mut rendezvous, mut changes) =
+            (self.lead.rendezvous(), self.lead.changes_for(self.cluster));
         let mut sent: Option<Conditions> = None;
         let (mut filter_at, mut sent_at) = (Instant::now(), Instant::now());
         loop {

@@ -263,7 +263,12 @@ impl SentState {
         }
         let tables = self.new_tables(base, cluster, round.nodes.by_ref().take(AT_ONCE));
         let tables = (!tables.is_empty()).then_some(ToAgent::Tables(tables));
-        let tables = round.patch.take().map(ToAgent::Patch).into_iter().chain(tables);
+        let tables = round
+            .patch
+            .take()
+            .map(ToAgent::Patch)
+            .into_iter()
+            .chain(tables);
         if round.nodes.len() > 0 {
             self.round = Some(round);
             let stops = self.new_stops(base, cluster);

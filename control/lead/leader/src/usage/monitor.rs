@@ -122,7 +122,8 @@ pub(super) async fn run(lead: &Lead) {
         let mut records = lock(&lead.usage.records).clone();
         let stepped = lead.workers.work(move || {
             let mut inventory = replica.read(|base| Inventory::without_instances(base, log_now_ms));
-            let mut add = |first| replica.read(|it| inventory.add_instances(it, first, SLOTS_AT_ONCE));
+            let mut add =
+                |first| replica.read(|it| inventory.add_instances(it, first, SLOTS_AT_ONCE));
             let mut next = add(None);
             while next.is_some() {
                 next = add(next);

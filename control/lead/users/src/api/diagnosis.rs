@@ -62,8 +62,16 @@ async fn diagnose(users: Users) -> Result<CachedDiagnosis, Refusal> {
     let live = measured::from_leader(freshness(&reply), users.lead.live(None), &mut warnings).await;
     let job = move |_| {
         let (observed, now_ms) = (users.lead.observations(), users.lead.log_now_ms());
-        let health = judge(&users.lead.replica, None, &observed.evidence(Some(&live)), now_ms);
-        let found = (nodes(&users.lead), conditions::find_problems(health, now_ms));
+        let health = judge(
+            &users.lead.replica,
+            None,
+            &observed.evidence(Some(&live)),
+            now_ms,
+        );
+        let found = (
+            nodes(&users.lead),
+            conditions::find_problems(health, now_ms),
+        );
         let snapshot = Snapshot {
             now_ms: reply.received_ms,
             local: LocalCredentials::default(),

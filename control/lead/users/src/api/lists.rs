@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use axum::{Json, extract::State};
 use control_api::http::{
-    Application, Binding, List, Node, NotableQuery, PageQuery, ReadQuery, SearchQuery, Service, Status,
-    WorkloadQuery,
+    Application, Binding, List, Node, NotableQuery, PageQuery, ReadQuery, SearchQuery, Service,
+    Status, WorkloadQuery,
 };
 use control_model::name::{Name, ServiceName};
 use control_planner::health::Readiness;

@@ -307,8 +307,14 @@ pub(super) async fn loads(
 fn degraded_loads(goals: &[Arc<AppState>], live: &Live) -> Vec<ServiceLoad> {
     let degraded = (live.calls.services.iter()).filter(|it| it.1.degraded.is_some());
     let loads = degraded.filter_map(|(name, _)| {
-        let at = goals.binary_search_by(|it| it.spec.name.cmp(&name.app())).ok()?;
-        Some(service_load(name, goals[at].spec.services.get(&name.service)?, live))
+        let at = goals
+            .binary_search_by(|it| it.spec.name.cmp(&name.app()))
+            .ok()?;
+        Some(service_load(
+            name,
+            goals[at].spec.services.get(&name.service)?,
+            live,
+        ))
     });
     loads.collect()
 }

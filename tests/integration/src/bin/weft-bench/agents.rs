@@ -65,7 +65,14 @@ pub(crate) const SERVES: &str = "restarted_serves";
 /// Milliseconds from killing a lead until all agents have reconnected.
 const BACK: &str = "agents_back";
 /// Seconds to apply all goal files and bring up every endpoint.
-const FILLED: &str = "filled";
+pub(crate) const FILLED: &str = "filled";
+/// The time for the last third of the endpoints, as a multiple of that for the first.
+pub(crate) const LAST_THIRD: &str = "last_third";
+/// Milliseconds for a change of a service that every node calls: all changes, and the 99th percentile.
+const WIDE: &str = "all_told";
+pub(crate) const WIDE_P99: &str = "all_told_p99";
+/// The changes of each kind for one of that.
+const CHANGES_PER_WIDE: usize = 15;
 
 /// Goal files that are sent at once.
 const WRITERS: usize = 16;
@@ -104,7 +111,7 @@ pub(crate) struct Agents {
     #[arg(long, value_name = "DIR", default_value = ".")]
     data: PathBuf,
     /// The meshes of small sites to measure; 0 measures none.
-    #[arg(long, value_delimiter = ',', default_value = "10,100,1000", value_parser = ["0", "10", "100", "1000"])]
+    #[arg(long, value_delimiter = ',', default_value = "10,100,1000,10000", value_parser = ["0", "10", "100", "1000", "10000"])]
     sites: Vec<String>,
     /// A command to run in each of those while half of the sites are offline. It gets `WEFT_LEAD` and `WEFT_CREDENTIALS`.
     #[arg(last = true)]
@@ -160,7 +167,7 @@ impl Agents {
             AgentPool::start((shape.clusters, shape.nodes), Profile::Uniform, &leads).await?;
         let filling = Instant::now();
         let limit = Duration::from_secs(self.fill);
-        timeout(limit, fill(shape, &leads, &pool.agents))
+        let thirds = timeout(limit, fill(shape, &leads, &pool.agents))
             .await
             .with_context(|| format!("the mesh is not filled after {limit:?}"))??;
         pool.changes.rest(QUIET, limit).await?;
@@ -170,6 +177,13 @@ impl Agents {
             "s",
             ms(filling.elapsed()) / 1_000.0,
         );
+        eprintln!("the thirds took {thirds:.0?}");
+        push(
+            figures,
+            (WEFT, LAST_THIRD),
+            "",
+            ms(thirds[2]) / ms(thirds[0]).max(ms(LOOK)),
+        );
         self.change(shape, &leads, &mut pool, figures).await?;
         for restart in 0..self.restarts {
             let (serves, back) = fall(&mut leads, restart, &pool.agents).await?;
@@ -178,6 +192,37 @@ impl Agents {
             eprintln!("lead {} of {} restarted", restart + 1, self.restarts);
             pool.changes.rest(QUIET, limit).await?;
         }
+        self.change_wide(shape, &leads, &mut pool, figures).await
+    }
+
+    async fn change_wide(
+        &self,
+        shape: &Shape,
+        leads: &Leads,
+        pool: &mut AgentPool,
+        figures: &mut Figures,
+    ) -> Result<()> {
+        let (connection, limit) = (
+            leads.endpoints()[0].open().await?,
+            Duration::from_secs(self.fill),
+        );
+        apply(&connection, shape.wide_goal(None)).await?;
+        let callers =
+            stream::iter(0..shape.clusters).map(|it| apply(&connection, shape.wide_goal(Some(it))));
+        callers
+            .buffer_unordered(WRITERS)
+            .try_collect::<()>()
+            .await?;
+        pool.changes.rest(3 * QUIET, limit).await?;
+        let mut times = Vec::new();
+        for _ in 0..self.changes.div_ceil(CHANGES_PER_WIDE) {
+            let time = pool.changes.wide(&pool.agents).await?.time;
+            push(figures, (WEFT, WIDE), "ms", ms(time));
+            times.push(time);
+            // Every node acknowledges its table.
+            sleep(QUIET).await;
+        }
+        push(figures, (WEFT, WIDE_P99), "ms", p99_ms(times));
         Ok(())
     }
 
@@ -203,9 +248,7 @@ impl Agents {
             );
             push(figures, (WEFT, LEADER_RSS), "MiB", memory(leader, "VmRSS")?);
         }
-        times.sort();
-        let rank = (times.len() * 99).div_ceil(100);
-        push(figures, (WEFT, PROPAGATION_P99), "ms", ms(times[rank - 1]));
+        push(figures, (WEFT, PROPAGATION_P99), "ms", p99_ms(times));
         push(
             figures,
             (WEFT, LEADER_PEAK),
@@ -250,15 +293,30 @@ impl AgentPool {
     }
 }
 
-/// Applies every goal file, and waits until all that it asks for runs.
-async fn fill(shape: &Shape, leads: &Leads, agents: &[Agent]) -> Result<()> {
+fn p99_ms(mut times: Vec<Duration>) -> f64 {
+    times.sort();
+    let p99 = ms(times[(times.len() * 99).div_ceil(100) - 1]);
+    eprintln!(
+        "{} changes: median {:.0?}, p99 {p99:.0} ms",
+        times.len(),
+        times[times.len() / 2]
+    );
+    p99
+}
+
+/// Applies every goal file, and waits until all that it asks for runs. Returns the time for each third of that.
+async fn fill(shape: &Shape, leads: &Leads, agents: &[Agent]) -> Result<Vec<Duration>> {
     let wanted = shape.endpoints() * shape.clusters;
     let watch = async {
-        let mut printed_at = Instant::now();
+        let (mut printed_at, mut third_at, mut thirds) =
+            (Instant::now(), Instant::now(), Vec::new());
         loop {
             let attached: usize = agents.iter().map(Agent::attached).sum();
+            while thirds.len() < attached * 3 / wanted {
+                thirds.push(std::mem::replace(&mut third_at, Instant::now()).elapsed());
+            }
             if attached == wanted {
-                return Ok(());
+                return Ok(thirds);
             }
             if printed_at.elapsed() >= PROGRESS_INTERVAL {
                 printed_at = Instant::now();
@@ -280,7 +338,7 @@ async fn fill(shape: &Shape, leads: &Leads, agents: &[Agent]) -> Result<()> {
         })
         .buffer_unordered(WRITERS)
         .try_collect::<()>();
-    tokio::try_join!(apply, watch).map(|_| ())
+    tokio::try_join!(apply, watch).map(|it| it.1)
 }
 
 /// Applies a goal file; the leads may be too busy for it at first.

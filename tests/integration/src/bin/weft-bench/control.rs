@@ -49,6 +49,7 @@ pub(crate) const WEFT: &str = "weft";
 pub(crate) const ETCD: &str = "etcd";
 pub(crate) const OLDER: &str = "weft, older";
 const WITH_CLUSTER: &str = "weft, a cluster";
+const OLDER_WITH_CLUSTER: &str = "weft, older, a cluster";
 /// The nodes of the simulated cluster: room for five instances of each key, because superseded ones keep theirs until they
 /// have stopped.
 const NODES: usize = 32;
@@ -135,7 +136,10 @@ impl Control {
                 writes(&runtime, stores, data.path(), rounds, figures)?;
             }
             self.falls(&runtime, leads, figures)?;
-            with_cluster(&runtime, binaries, data.path(), rounds, figures)?;
+            let older = self.older.as_deref().map(|it| (OLDER_WITH_CLUSTER, it));
+            for leads in [(WITH_CLUSTER, binaries)].into_iter().chain(older) {
+                with_cluster(&runtime, leads, data.path(), rounds, figures)?;
+            }
             return Ok(place);
         };
         let machines = LeadNetwork::new(rtt)?;
@@ -197,12 +201,12 @@ impl Store {
 /// Measures leads with a simulated cluster. Its agent shares the writers' thread, and counts as their CPU time.
 fn with_cluster(
     runtime: &Runtime,
-    binaries: &Path,
+    (case, binaries): (&'static str, &Path),
     data: &Path,
     rounds: Rounds,
     figures: &mut Figures,
 ) -> Result<()> {
-    let data = data.join("cluster");
+    let data = data.join(case.replace(", ", "-"));
     let leads = runtime.block_on(Leads::start(binaries, &data, &[], LeadHosts::here()?))?;
     let credentials = leads.agent(&cluster_name(0))?;
     let mut tasks = JoinSet::new();
@@ -211,7 +215,7 @@ fn with_cluster(
         let agent = Agent::start((0, NODES), &credentials, common, &mut tasks)?;
         agent.is_up().await.map(|_| agent)
     })?;
-    let store = Store::of_leads(WITH_CLUSTER, runtime, &leads)?;
+    let store = Store::of_leads(case, runtime, &leads)?;
     writes(runtime, vec![store], &data, rounds, figures)?;
     let service = format!("{NAMESPACE}/w00-0/web");
     ensure!(

@@ -234,7 +234,7 @@ pub(crate) const CONTROL: &[Gate] = &[
     weft(
         control::WRITES,
         GateBaseline::Case(control::ETCD),
-        Bound::RatioAtLeast(0.75),
+        Bound::RatioAtLeast(0.8),
     ),
     weft(
         control::P99,
@@ -272,7 +272,18 @@ pub(crate) const AGENTS: &[Gate] = &[
     weft(
         agents::PROPAGATION_P99,
         GateBaseline::Nothing,
-        Bound::AtMost(300.0),
+        Bound::AtMost(150.0),
+    ),
+    weft(
+        agents::WIDE_P99,
+        GateBaseline::Nothing,
+        Bound::AtMost(500.0),
+    ),
+    weft(agents::FILLED, GateBaseline::Nothing, Bound::AtMost(100.0)),
+    weft(
+        agents::LAST_THIRD,
+        GateBaseline::Nothing,
+        Bound::AtMost(1.5),
     ),
     weft(
         agents::UNCONCERNED,
@@ -305,7 +316,24 @@ pub(crate) const AGENTS: &[Gate] = &[
     sites_within(sites::APPLY, 2_000.0),
     sites_within(sites::ROLLOUT, 180.0),
     sites_within(sites::ROLLOUT_PEAK, 1_024.0),
+    most(sites_by(sites::PEERS, sites::MANY, 1.0)),
+    most(sites_by(sites::TABLE, sites::MANY, 1.1)),
+    most(sites_by(sites::IDLE_BYTES, sites::MANY, 1.25)),
+    most(sites_within(sites::ROLLOUT_PEAK, 4_096.0)),
+    most(sites_within(sites::OUTAGE_PEAK, 4_096.0)),
+    most(sites_within(sites::ANSWER, 3_000.0)),
+    most(sites_within(sites::DISTURBED, 0.0)),
+    most(sites_within(sites::LOST_LEASES, 0.0)),
+    most(sites_within(sites::RESTARTS, 0.0)),
 ];
+
+/// The gate for 10,000 sites.
+const fn most(gate: Gate) -> Gate {
+    Gate {
+        case: Some(sites::MOST),
+        ..gate
+    }
+}
 
 /// A figure of 1,000 sites as a multiple of that of `fewer`.
 const fn sites_by(metric: &'static str, fewer: &'static str, most: f64) -> Gate {

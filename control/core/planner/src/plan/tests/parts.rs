@@ -36,7 +36,7 @@ fn a_plan_in_parts_goes_on_behind_what_can_be_placed_nowhere() {
 fn place(world: &World, now_ms: u64, tried: &mut PlanCache) -> usize {
     let draft = Draft::of((&world.kb, &world.inputs, now_ms), tried, None);
     let looked_at = draft.restless.wants.len();
-    tried.extend(draft.place(|| false).tried, now_ms);
+    tried.extend(draft.place(|| false).tried);
     looked_at
 }
 
@@ -202,7 +202,7 @@ fn new_measurements_bring_an_application_back_and_stand_in_its_grounds() {
         let state = (&world.kb, &world.inputs, later);
         let draft = Draft::measured(state, &measured(cpu_milli), &tried, None);
         let count = draft.restless.wants.len();
-        tried.extend(draft.place(|| false).tried, later);
+        tried.extend(draft.place(|| false).tried);
         count
     });
     assert_eq!(counts, [1, 0, 1]);

@@ -1,6 +1,10 @@
 //! Round-trip times between clusters, out of what their nodes report.
 
-use std::{collections::{BTreeMap, BTreeSet}, iter::Peekable, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    iter::Peekable,
+    sync::Arc,
+};
 
 use control_model::{feature::Feature, name::Name};
 

@@ -52,7 +52,9 @@ pub fn clusters_in_reach(
     applications: &[&AppName],
     measurements: &Measurements,
 ) -> Extent {
-    let specs = applications.iter().filter_map(|it| kb.applications.get(*it));
+    let specs = applications
+        .iter()
+        .filter_map(|it| kb.applications.get(*it));
     let each: Option<Vec<_>> = specs.map(|it| candidates(kb, &it.spec)).collect();
     match each.map(|it| (it, clusters_in_use(kb, applications, measurements))) {
         Some((each, Extent::Clusters(mut clusters))) => {

@@ -102,8 +102,14 @@ pub(super) fn measured(
 
 impl PlacementState {
     pub(super) fn of(kb: &KnowledgeBase, now_ms: u64, measurements: &Measurements) -> Self {
-        Self::capture(kb, now_ms, measurements, measurements.applications.clone(), Extent::Mesh)
-            .with_all_slots(kb)
+        Self::capture(
+            kb,
+            now_ms,
+            measurements,
+            measurements.applications.clone(),
+            Extent::Mesh,
+        )
+        .with_all_slots(kb)
     }
 
     pub(super) fn by(grounds: Arc<Grounds>, kb: &KnowledgeBase) -> Self {

@@ -5,7 +5,7 @@ use std::{
     net::SocketAddr,
     path::Path,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Instant,
+    time::{Duration, Instant},
 };
 
 use anyhow::{Context, Result};
@@ -68,6 +68,16 @@ pub(crate) struct Welcomes {
     pub(super) up_since: Option<Instant>,
     /// A cluster that was lost gets another.
     pub(super) session: u64,
+    renewed: Option<Instant>,
+    /// The longest time between two renewals of its lease.
+    pub(super) longest_gap: Duration,
+}
+
+impl Welcomes {
+    fn renew(&mut self) {
+        let gap = self.renewed.replace(Instant::now()).map(|it| it.elapsed());
+        self.longest_gap = self.longest_gap.max(gap.unwrap_or_default());
+    }
 }
 
 #[derive(Clone, Debug)]
@@ -249,6 +259,7 @@ impl EventHandler {
                 self.publish(Some(welcome.session));
                 self.welcomed.send_modify(|it| {
                     (it.up_since, it.session) = (Some(Instant::now()), welcome.session);
+                    it.renew();
                 });
                 false
             }
@@ -264,12 +275,16 @@ impl EventHandler {
                 lock(&self.cluster).order(&orders);
                 true
             }
-            Event::Tabled(tables) => {
-                self.send_news(&tables);
-                let mut cluster = lock(&self.cluster);
-                cluster.tabled(&tables);
-                self.conditions.send_replace(cluster.conditions());
-                true
+            Event::Tabled(tables) => self.take_tables(tables),
+            Event::Patched(patch) => {
+                let cluster = lock(&self.cluster);
+                let tables = patch.apply(|node| cluster.tables.get(node));
+                drop(cluster);
+                self.take_tables(tables)
+            }
+            Event::Renewed { .. } => {
+                self.welcomed.send_modify(Welcomes::renew);
+                false
             }
             Event::Record(app, record) => {
                 self.outbox.send_modify(|outbox| {
@@ -283,6 +298,14 @@ impl EventHandler {
             }
             _ => false,
         }
+    }
+
+    fn take_tables(&self, tables: BTreeMap<String, Table>) -> bool {
+        self.send_news(&tables);
+        let mut cluster = lock(&self.cluster);
+        cluster.tabled(tables);
+        self.conditions.send_replace(cluster.conditions());
+        true
     }
 
     fn send_news(&self, tables: &BTreeMap<String, Table>) {

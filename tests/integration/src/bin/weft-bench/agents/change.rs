@@ -14,7 +14,7 @@ use tokio::{
 
 use super::{
     agent::{Agent, Change, News},
-    shape::{Service, Shape},
+    shape::{Service, Shape, WIDE, wide_caller},
 };
 
 /// How long a change may take.
@@ -51,17 +51,33 @@ impl Changes {
     ) -> Result<Propagation> {
         let (service, instance) = shape.changed(turn);
         let concerned = concerned(shape, agents, service);
+        let changing = &agents[service.cluster];
+        self.watch((changing, &service.name(), instance), concerned)
+            .await
+    }
+
+    /// A change of the service that every node calls.
+    pub(super) async fn wide(&mut self, agents: &[Agent]) -> Result<Propagation> {
+        let callers = (0..)
+            .zip(agents)
+            .map(|(at, it)| (at, it.nodes_of(&wide_caller(at))));
+        self.watch((&agents[0], WIDE, 0), callers.collect()).await
+    }
+
+    async fn watch(
+        &mut self,
+        (changing, service, instance): (&Agent, &str, u32),
+        concerned: Concerned,
+    ) -> Result<Propagation> {
         while self.news.try_recv().is_ok() {}
         let started = Instant::now();
-        let changing = &agents[service.cluster];
-        changing.change(&service.name(), instance, &self.change)?;
+        changing.change(service, instance, &self.change)?;
         let mut watched = Watched::new(&concerned);
         while !watched.missing.is_empty() {
             let news = timeout(LIMIT, self.news.recv()).await;
             let Ok(news) = news else {
                 bail!(
-                    "{}#{instance} changed {LIMIT:?} ago, and these were not told: {:?}",
-                    service.name(),
+                    "{service}#{instance} changed {LIMIT:?} ago, and these were not told: {:?}",
                     watched.missing
                 );
             };

@@ -45,8 +45,7 @@ pub(super) struct Cluster {
     model: fake_cluster::Cluster,
     /// Instances started so far.
     pub(super) started: usize,
-    /// The last table of a site.
-    pub(super) table: Option<Table>,
+    pub(super) tables: BTreeMap<String, Table>,
     /// The revision of the newest assignments.
     pub(super) revision: Option<(u64, u64)>,
 }
@@ -63,7 +62,7 @@ impl Cluster {
         Self {
             model: fake_cluster::Cluster::new(&cluster_name(number), names, &node),
             started: 0,
-            table: None,
+            tables: BTreeMap::new(),
             profile,
             peer_rtt_us: BTreeMap::new(),
             revision: None,
@@ -107,19 +106,19 @@ impl Cluster {
         });
     }
 
-    pub(super) fn tabled(&mut self, tables: &BTreeMap<String, Table>) {
+    pub(super) fn tabled(&mut self, tables: BTreeMap<String, Table>) {
         for (name, table) in tables {
-            if let Some(node) = self.model.nodes.get_mut(name)
+            if let Some(node) = self.model.nodes.get_mut(&name)
                 && node.report.applied <= (table.revision.incarnation, table.revision.index)
             {
-                node.apply(table);
-                self.table = (self.profile == Profile::Sites).then(|| table.clone());
+                node.apply(&table);
                 if self.profile != Profile::Uniform {
                     let peers = table.peers.iter().map(|it| it.number);
                     self.peer_rtt_us = peers
                         .map(|it| (it, 2_000 + it.abs_diff(table.node.number) * 300))
                         .collect();
                 }
+                self.tables.insert(name, table);
             }
         }
     }
@@ -149,7 +148,11 @@ impl Cluster {
 
     /// Empty unless it is a site.
     pub(super) fn conditions(&self) -> Conditions {
-        let Some(node) = self.table.as_ref().map(|it| it.node.number) else {
+        let table = self
+            .tables
+            .values()
+            .find(|_| self.profile == Profile::Sites);
+        let Some(node) = table.map(|it| it.node.number) else {
             return Conditions::default();
         };
         let coordinate = Coordinate {

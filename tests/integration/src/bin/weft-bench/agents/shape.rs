@@ -26,6 +26,12 @@ const SHARED: usize = SERVICES - 1;
 const ACROSS: usize = 2;
 /// The namespace of everything.
 const NAMESPACE: &str = "bench";
+/// A service in the first cluster that every node calls.
+pub(super) const WIDE: &str = "bench/wide/s";
+
+pub(super) fn wide_caller(cluster: usize) -> String {
+    format!("{NAMESPACE}/{}-all/s", cluster_name(cluster))
+}
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Shape {
@@ -110,6 +116,35 @@ spec:
             }
         }
         goal
+    }
+
+    /// The goal of [`WIDE`] or, for a cluster, of its [callers](wide_caller) there: one on each node.
+    pub(super) fn wide_goal(&self, callers: Option<usize>) -> String {
+        let (name, cluster, replicas, links) = match callers {
+            Some(it) => (
+                format!("{}-all", cluster_name(it)),
+                it,
+                self.nodes,
+                format!("{{ from: s, to: {WIDE} }}"),
+            ),
+            None => ("wide".to_owned(), 0, REPLICAS, String::new()),
+        };
+        format!(
+            "\
+apiVersion: weft.dev/v1alpha1
+kind: MeshApplication
+metadata: {{ name: {name}, namespace: {NAMESPACE} }}
+spec:
+  links: [{links}]
+  services:
+    - name: s
+      image: registry.example/bench/s:1
+      ports: [{{ name: http, port: 80 }}]
+      replicas: {replicas}
+      constraints: {{ labels: {{ cluster: {} }} }}
+",
+            cluster_name(cluster)
+        )
     }
 
     /// The clusters that `cluster` calls (`way` 1), or those that call it (`way` -1).

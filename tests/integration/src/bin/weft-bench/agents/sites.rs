@@ -30,7 +30,11 @@ use crate::{
 pub(crate) const FEW: &str = "10 sites";
 pub(crate) const SOME: &str = "100 sites";
 pub(crate) const MANY: &str = "1000 sites";
-pub(super) const SIZES: [(usize, &str); 3] = [(10, FEW), (100, SOME), (1_000, MANY)];
+pub(crate) const MOST: &str = "10000 sites";
+pub(super) const SIZES: [(usize, &str); 4] =
+    [(10, FEW), (100, SOME), (1_000, MANY), (10_000, MOST)];
+/// The largest IPv4 range has blocks for about 4,000 nodes.
+const MAX_WITH_IPV4: usize = 4_000;
 
 /// The most of any site: its peers, the bytes of its table as JSON, and the bytes of its stream while it is idle.
 pub(crate) const PEERS: &str = "site_peers";
@@ -45,6 +49,8 @@ pub(crate) const LINES: &str = "answer_lines";
 /// The sites that stayed and were sent anything when the others vanished.
 pub(crate) const DISTURBED: &str = "disturbed_sites";
 pub(crate) const LOST_LEASES: &str = "lost_leases";
+/// The longest time for which one of them had no renewal.
+const RENEWAL_GAP: &str = "renewal_gap";
 pub(crate) const RESTARTS: &str = "restarts";
 /// From the return and the kill until all sites are ready, and have the change that they missed.
 pub(crate) const CURRENT: &str = "current";
@@ -54,6 +60,8 @@ pub(crate) const APPLY: &str = "fleet_apply";
 pub(crate) const ROLLOUT: &str = "fleet_rollout";
 /// The leader's peak memory after that.
 pub(crate) const ROLLOUT_PEAK: &str = "fleet_rss_peak";
+/// The peak memory of the two leads that have outlived the outage.
+pub(crate) const OUTAGE_PEAK: &str = "outage_rss_peak";
 
 const SERVICES: usize = 10;
 const API: &str = "bench/central/api";
@@ -77,7 +85,8 @@ impl Sites {
         command: &[OsString],
         figures: &mut Figures,
     ) -> Result<()> {
-        let leads = Leads::start(binaries, data, &[], LeadHosts::here()?).await?;
+        let options = Vec::from_iter((count > MAX_WITH_IPV4).then_some("--no-ipv4"));
+        let leads = Leads::start(binaries, data, &options, LeadHosts::here()?).await?;
         let pool = AgentPool::start((CLOUDS + count, 1), Profile::Sites, &leads).await?;
         let mut mesh = Self { case, leads, pool };
         let started = Instant::now();
@@ -198,11 +207,8 @@ impl Sites {
         let mb_a_day = most.unwrap_or(0) as f64 * 86_400.0 / IDLE.as_secs_f64() / 1e6;
         let (mut peers, mut table_bytes) = (0, 0);
         for site in self.sites() {
-            let table = site
-                .cluster()
-                .table
-                .clone()
-                .context("a site has no table")?;
+            let table = site.cluster().tables.values().next().cloned();
+            let table = table.context("a site has no table")?;
             peers = peers.max(table.peers.len());
             table_bytes = table_bytes.max(serde_json::to_vec(&table)?.len());
         }
@@ -282,7 +288,7 @@ impl Sites {
         let returned = Instant::now();
         let is_current = |site: &Agent| {
             let cluster = site.cluster();
-            let services = cluster.table.iter().flat_map(|it| &it.services);
+            let services = cluster.tables.values().flat_map(|it| &it.services);
             let mut backends = services.flat_map(|it| &it.backends);
             site.welcomes().up_since.is_some() && backends.any(|it| Some(it.addr6) == address)
         };
@@ -291,7 +297,17 @@ impl Sites {
         let current = returned.elapsed();
         // A new leader gives every cluster a whole lease.
         sleep(10 * QUIET).await;
+        let stayed = self.pool.agents[..first_offline].iter();
+        let gap = stayed.map(|it| it.welcomes().longest_gap).max();
+        let leader = self
+            .leads
+            .group
+            .pids()
+            .into_iter()
+            .map(|it| memory(it, "VmHWM").unwrap_or(0.0));
         for (metric, unit, value) in [
+            (RENEWAL_GAP, "s", gap.unwrap_or_default().as_secs_f64()),
+            (OUTAGE_PEAK, "MiB", leader.fold(0.0, f64::max)),
             (DISTURBED, "", disturbed as f64),
             (
                 LOST_LEASES,
@@ -301,6 +317,7 @@ impl Sites {
             (RESTARTS, "", (starts(&self.pool) - before.1) as f64),
             (CURRENT, "s", current.as_secs_f64()),
         ] {
+            eprintln!("{}: {metric} {value:.1} {unit}", self.case);
             push(figures, (self.case, metric), unit, value);
         }
         Ok(())
