@@ -45,4 +45,6 @@ mod shared_codec;
 pub mod table;
 pub mod tagged;
 pub mod template;
+#[cfg(any(test, feature = "testing"))]
+pub mod visits;
 pub mod volumes;

@@ -73,6 +73,8 @@ mod records;
 mod report;
 mod tables;
 mod volumes;
+#[cfg(test)]
+mod work;
 
 /// Messages that wait for a slow agent.
 const QUEUE: usize = 16;
@@ -653,7 +655,7 @@ async fn push(
             reached.send_replace(sent.reached());
             reached_at = Some(Instant::now());
         }
-        let earliest = Instant::now() + sent.pause();
+        let earliest = Instant::now() + sent.pause;
         next_round(&mut changes).await;
         sleep_until(earliest).await;
     }

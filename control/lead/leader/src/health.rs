@@ -1,6 +1,6 @@
 //! Judges many applications, and locks the replica for only a few at a time.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, ops::Bound::{Excluded, Unbounded}};
 
 use control_model::name::AppName;
 use control_planner::health::{Evidence, Judge, ServiceHealth, Severity};
@@ -9,8 +9,6 @@ use control_state::{base::KnowledgeBase, marks::ObjectKey};
 
 /// The slots that are judged under one hold of the lock: a few milliseconds.
 const SLOTS_AT_ONCE: usize = 400;
-/// The slots that a [`Rota`] judges each time without a cause.
-const SLOTS_IN_TURN: usize = 10_000;
 
 /// The first of `names` that have so many slots together, or all.
 fn first<'a>(
@@ -51,8 +49,10 @@ pub fn judge(
 }
 
 /// Judges again and again: the applications that have changed or were not well, and the others in turn.
-#[derive(Debug, Default)]
-pub(crate) struct Rota {
+#[derive(Debug)]
+pub struct Rota {
+    /// The slots that it judges each time without a cause.
+    turns: usize,
     seen: Option<u64>,
     unwell: BTreeSet<AppName>,
     /// The last one that has had its turn.
@@ -60,7 +60,17 @@ pub(crate) struct Rota {
 }
 
 impl Rota {
-    pub(crate) fn judge(
+    #[must_use]
+    pub const fn with_turns(turns: usize) -> Self {
+        Self {
+            turns,
+            seen: None,
+            unwell: BTreeSet::new(),
+            last: None,
+        }
+    }
+
+    pub fn judge(
         &mut self,
         replica: &Replica,
         evidence: &Evidence<'_>,
@@ -72,13 +82,10 @@ impl Rota {
             let mut due = std::mem::take(&mut self.unwell);
             due.extend(changed.filter_map(ObjectKey::application));
             due.extend(evidence.suspects());
-            let all = base.applications().keys();
-            let had_turn = |it: &&AppName| Some(*it) <= self.last.as_ref();
-            let order = all
-                .clone()
-                .skip_while(had_turn)
-                .chain(all.take_while(had_turn));
-            let turns = first(base, order, SLOTS_IN_TURN);
+            let (all, last) = (base.applications(), self.last.as_ref());
+            let later = all.range((last.map_or(Unbounded, Excluded), Unbounded));
+            let earlier = last.into_iter().flat_map(|it| all.range(..=it));
+            let turns = first(base, later.chain(earlier).map(|it| it.0), self.turns);
             self.last = turns.last().cloned();
             due.extend(turns);
             Some(Vec::from_iter(due))

@@ -102,14 +102,15 @@ impl Judge<'_> {
         rules: &TrialRules,
         has_crashed: bool,
     ) -> Option<Trial> {
-        if !(rules.is_unproven || has_crashed)
+        let current = self.current(slot);
+        let is_unproven = rules.is_unproven && !current.is_some_and(|it| self.has_pod_probe(it));
+        if !(is_unproven || has_crashed)
             || self.has_lasted(slot, rules.min_ready_ms)
             || self.kb.applications().completion(slot).is_some()
         {
             return None;
         }
-        let current = self.current(slot);
-        let judged = current.filter(|it| rules.is_unproven && self.kb.clusters().is_in_touch(it));
+        let judged = current.filter(|it| is_unproven && self.kb.clusters().is_in_touch(it));
         let failed = judged.and_then(|it| {
             let streak = it.failures.as_ref()?;
             let until_ms = match it.phase {
@@ -132,12 +133,20 @@ impl Judge<'_> {
                     "kept failing for {}s ({why}): correct it and apply again, or raise startupSeconds if it waits for another service",
                     rules.crash_loop_ms / 1_000
                 ),
-                None if rules.is_unproven => {
+                None if is_unproven => {
                     format!("it has no readiness probe, so it must stay up for {seconds} s")
                 }
                 None => format!("it has kept crashing, so it must stay up for {seconds} s"),
             },
         })
+    }
+
+    /// True for a pod whose kubelet probes a TCP port, unless it has failed since.
+    fn has_pod_probe(&self, binding: &Binding) -> bool {
+        let (kb, template) = (self.kb, &binding.template);
+        binding.failures.is_none()
+            && template.has_probed_port()
+            && kb.clusters().is_kubernetes(kb.meta(), &binding.cluster)
     }
 
     fn current(&self, slot: &Slot) -> Option<&Binding> {

@@ -5,7 +5,7 @@
 
 use control_model::{
     feature::Feature,
-    goal::{Condition, Protocol},
+    goal::Condition,
     name::ServiceName,
     report::Phase,
 };
@@ -16,7 +16,6 @@ use crate::{
     bindings::Binding,
     meta::Meta,
     query::{data, versions},
-    template::Template,
 };
 
 /// Starts the services whose dependencies are met. The index must be settled.
@@ -70,11 +69,10 @@ fn has_started(meta: &Meta, binding: &Binding) -> bool {
     if !meta.supports(Feature::Projects) || binding.phase != Phase::Starting {
         return binding.endpoint.is_some();
     }
-    let Template { runtime, ports, .. } = &*binding.template;
-    let mut tcp = ports.iter().filter(|it| it.protocol == Protocol::Tcp);
+    let runtime = &binding.template.runtime;
     let is_probed = runtime.readiness.is_some()
         || runtime.options().image_healthcheck
-        || tcp.any(|it| !runtime.unprobed_ports.contains(&it.target_port));
+        || binding.template.has_probed_port();
     is_probed && binding.endpoint.is_some()
 }
 

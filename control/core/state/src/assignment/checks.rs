@@ -46,7 +46,7 @@ fn successor_order(kb: &KnowledgeBase, slot: &Slot, epoch: u64, check: &Binding)
         checks: None,
         ..check.clone()
     };
-    let mut run = run(kb, slot, epoch, &binding);
+    let mut run = run(kb, slot, epoch, &binding, &mut None);
     (run.secrets, run.backup) = ([].into(), None);
     if !data::is_tied(kb, slot, &check.cluster) {
         // It begins with new volumes, also where a user has given up the present ones.

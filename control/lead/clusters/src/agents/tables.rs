@@ -33,6 +33,8 @@ const AT_ONCE: usize = 8;
 const MANY_PEERS: usize = 1_000;
 /// The pause after a round, per peer of its largest table. Every node that comes changes such a table.
 const PAUSE_PER_PEER: Duration = Duration::from_micros(100);
+/// The same for each assignment, since any change sends them all.
+const PAUSE_PER_ASSIGNMENT: Duration = Duration::from_micros(400);
 
 /// A state of the Knowledge Base, (incarnation, log index).
 type State = (u64, u64);
@@ -48,9 +50,10 @@ pub(crate) struct SentState {
     /// The agent has no stored state.
     pub(crate) is_blank_agent: bool,
     pub(crate) takes_patches: bool,
-    /// The most peers of any table so far, and of one in the latest round.
+    /// The most peers of any table so far.
     most_peers: usize,
-    round_peers: usize,
+    /// The least time between the latest round and the next.
+    pub(crate) pause: Duration,
     orders: Option<SentAssignments>,
     /// Fingerprint of the revocation list last sent.
     revoked_print: Option<String>,
@@ -151,7 +154,7 @@ impl SentState {
             self.tables.clear();
             self.orders = None;
         }
-        self.round_peers = 0;
+        self.pause = Duration::ZERO;
         let patch = self.patch(base, cluster, &mut nodes);
         let nodes = nodes.into_iter();
         self.round = Some(Round { upto, nodes, patch });
@@ -199,11 +202,6 @@ impl SentState {
             nodes: patched,
             services: services.into_values().map(|it| it.0).collect(),
         })
-    }
-
-    /// The least time between the round that has ended and the next.
-    pub(crate) fn pause(&self) -> Duration {
-        PAUSE_PER_PEER * self.round_peers as u32
     }
 
     /// True while the cluster may know more than the leads. An agent without state reports only after its first orders.
@@ -288,6 +286,7 @@ impl SentState {
             return None;
         }
         let list = assignment::project(base, cluster);
+        self.pause = self.pause.max(PAUSE_PER_ASSIGNMENT * list.len() as u32);
         let delete_volumes = base.volumes().volumes_to_delete(cluster);
         let delete_copies = data::copies_to_delete(base, cluster);
         let retirements = copies::retirements(base, cluster);
@@ -368,7 +367,7 @@ impl SentState {
 
     /// Notes a table that is to be sent: one that shows something else than the last, or is awaited.
     fn is_new(&mut self, node: Atom, table: &mut Table, awaited: Option<Revision>) -> bool {
-        self.round_peers = self.round_peers.max(table.peers.len());
+        self.pause = self.pause.max(PAUSE_PER_PEER * table.peers.len() as u32);
         self.most_peers = self.most_peers.max(table.peers.len());
         let callers = Vec::from_iter(table.services.iter().map(|it| &it.callers));
         let rest = (&table.mesh, &table.node, &table.peers, &table.served);

@@ -27,6 +27,8 @@ use crate::{
 const IDLE_INTERVAL: Duration = Duration::from_secs(20);
 /// The slots that are copied under one hold of the replica's lock.
 const SLOTS_AT_ONCE: usize = 8_192;
+/// The slots that are judged in each interval although nothing speaks against them.
+const SLOTS_IN_TURN: usize = 5_000;
 
 #[derive(Debug)]
 struct Monitor {
@@ -52,7 +54,7 @@ impl Monitor {
             waves,
             demands: Demands::default(),
             sampler: Sampler::default(),
-            rota: Rota::default(),
+            rota: Rota::with_turns(SLOTS_IN_TURN),
             live: Arc::default(),
             learnt,
         }
