@@ -393,7 +393,7 @@ impl Store {
         self.put(LEDGER, ledger);
     }
 
-    pub fn keep_tables(&self, tables: Vec<(String, std::sync::Arc<Table>)>) {
+    pub fn keep_tables(&self, tables: Vec<(String, Arc<Table>)>) {
         (tables.iter()).for_each(|(node, table)| self.keep_table(node, table));
     }
 

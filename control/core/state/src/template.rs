@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use control_model::{
     assignment::Run,
-    goal::{Port, Requests, Restart, Runtime, Writers, runtime::Volume},
+    goal::{Port, Protocol, Requests, Restart, Runtime, Writers, runtime::Volume},
     name::{Name, ServiceName},
     volume::VolumeId,
 };
@@ -16,6 +16,13 @@ use crate::{
 };
 
 impl Template {
+    /// True if, without a probe of its own, an instance is ready once one of its TCP ports takes connections.
+    #[must_use]
+    pub fn has_probed_port(&self) -> bool {
+        let mut tcp = (self.ports.iter()).filter(|it| it.protocol == Protocol::Tcp);
+        tcp.any(|it| !self.runtime.unprobed_ports.contains(&it.target_port))
+    }
+
     /// The template of this version's check.
     pub(crate) fn check(&self) -> Self {
         let mut runtime = Runtime {

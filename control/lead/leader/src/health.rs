@@ -1,6 +1,9 @@
 //! Judges many applications, and locks the replica for only a few at a time.
 
-use std::{collections::BTreeSet, ops::Bound::{Excluded, Unbounded}};
+use std::{
+    collections::BTreeSet,
+    ops::Bound::{Excluded, Unbounded},
+};
 
 use control_model::name::AppName;
 use control_planner::health::{Evidence, Judge, ServiceHealth, Severity};

@@ -210,7 +210,7 @@ impl ClusterChecker {
         agents: &[AgentHost],
         base: &KnowledgeBase,
     ) -> Result<(), String> {
-        for (slot, migration) in base.bindings().migrations() {
+        for (slot, migration) in base.bindings().migrations().iter() {
             let known = (migration.target, migration.state);
             let before = self.migrations.insert(slot.clone(), known);
             let goes_on = before.is_some_and(|(target, state)| {

@@ -69,7 +69,6 @@ enum Scan {
 pub struct Step {
     follow_up: Vec<Command>,
     work: Work,
-    now_ms: u64,
 }
 
 #[derive(Debug)]
@@ -134,7 +133,6 @@ impl Planner {
         Step {
             follow_up: follow_up_with(state, self.follow_fleets(kb, now_ms)),
             work,
-            now_ms,
         }
     }
 

@@ -3,12 +3,7 @@
 //! Its slots are bound at once, so that the application is placed as a whole, but no agent hears of them. The wait ends
 //! once per version: failover, moves and scaling never wait for a dependency that has failed since.
 
-use control_model::{
-    feature::Feature,
-    goal::Condition,
-    name::ServiceName,
-    report::Phase,
-};
+use control_model::{feature::Feature, goal::Condition, name::ServiceName, report::Phase};
 
 use super::volumes;
 use crate::{

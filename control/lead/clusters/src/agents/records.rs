@@ -89,7 +89,11 @@ fn split_off_outdated<'a>(
 }
 
 /// The records that the cluster lacks, and `None` for those that it is to drop.
-pub(super) fn due(base: &KnowledgeBase, cluster: &Name, held: &Stamps) -> Vec<(AppName, Option<AppRecord>)> {
+pub(super) fn due(
+    base: &KnowledgeBase,
+    cluster: &Name,
+    held: &Stamps,
+) -> Vec<(AppName, Option<AppRecord>)> {
     let mut wanted = relearning::kept_by(base, cluster);
     let former = held.keys().filter(|it| !wanted.contains(it));
     let mut former = Vec::from_iter(former.map(|it| (base.recovery().stamp(it), it)));

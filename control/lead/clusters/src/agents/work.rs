@@ -57,7 +57,8 @@ fn register(number: usize) -> Command {
         true => (Tier::Cloud, "cloud"),
         false => (Tier::Edge, "shop"),
     };
-    let labels = [("kind", kind), ("name", name(number).as_str())].map(|it| (it.0.into(), it.1.into()));
+    let labels =
+        [("kind", kind), ("name", name(number).as_str())].map(|it| (it.0.into(), it.1.into()));
     Command::RegisterCluster {
         cluster: name(number),
         session: 1,
@@ -105,7 +106,11 @@ impl Mesh {
     fn join(&mut self, number: usize) {
         let name = name(number);
         let agent = Agent {
-            cluster: Cluster::new(name.as_str(), ["n".to_owned()].into_iter(), &Node::default()),
+            cluster: Cluster::new(
+                name.as_str(),
+                ["n".to_owned()].into_iter(),
+                &Node::default(),
+            ),
             tables: BTreeMap::new(),
             sent: SentState::default(),
             records: Default::default(),
@@ -132,7 +137,11 @@ impl Mesh {
         let mut report = Box::new(self.agents[cluster].cluster.report());
         (self.replica).read(|base| confinement::confine(base, cluster, &mut report));
         let (cluster, session) = (cluster.clone(), 1);
-        self.apply(vec![Command::Report { cluster, session, report }]);
+        self.apply(vec![Command::Report {
+            cluster,
+            session,
+            report,
+        }]);
     }
 
     /// A round of a cluster's stream. Returns true if its agent has something to report.
@@ -177,7 +186,9 @@ impl Mesh {
             });
             let woken: BTreeSet<Name> = self.replica.read(|base| {
                 let seen = std::mem::replace(&mut self.woken, base.meta().index());
-                let some = base.clusters_changed_since(seen).map(|it| it.cloned().collect());
+                let some = base
+                    .clusters_changed_since(seen)
+                    .map(|it| it.cloned().collect());
                 some.unwrap_or_else(|| base.clusters().keys().cloned().collect())
             });
             for name in &woken {
@@ -199,13 +210,17 @@ impl Mesh {
     }
 
     /// The allocations, their bytes and the visited records for a change and all that follows from it.
-    fn cost(&mut self, change: fn(&mut Self)) -> [u64; 3] {
+    fn cost(&mut self, change: Change) -> [u64; 3] {
         visits::take();
         let counted = allocation_counter::measure(|| {
             change(self);
             self.converge();
         });
-        [counted.count_total, counted.bytes_total, visits::take() as u64]
+        [
+            counted.count_total,
+            counted.bytes_total,
+            visits::take() as u64,
+        ]
     }
 
     fn change_cluster(&mut self, change: impl FnOnce(&mut Cluster)) {
@@ -218,7 +233,9 @@ fn own() -> AppName {
     "default/own".parse().unwrap()
 }
 
-const CHANGES: [(&str, fn(&mut Mesh)); 11] = [
+type Change = fn(&mut Mesh);
+
+const CHANGES: [(&str, Change); 11] = [
     ("an empty entry", |it| it.apply(vec![Command::Tick])),
     ("a new endpoint", |it| {
         it.change_cluster(|it| {
@@ -228,14 +245,29 @@ const CHANGES: [(&str, fn(&mut Mesh)); 11] = [
     }),
     ("a new application", |it| it.apply(vec![own_goal("")])),
     ("the response to a goal", |it| {
-        let outlook = |base: &_| Outlook::of_pending(base, &own(), NOW_MS, &Measurements::default());
+        let outlook =
+            |base: &_| Outlook::of_pending(base, &own(), NOW_MS, &Measurements::default());
         let service = own().service(&"a".parse().unwrap());
-        assert_eq!(it.replica.read(outlook).explain([service], |_, _| None).len(), 1);
+        assert_eq!(
+            it.replica
+                .read(outlook)
+                .explain([service], |_, _| None)
+                .len(),
+            1
+        );
     }),
-    ("more replicas", |it| it.apply(vec![own_goal("replicas: 2")])),
-    ("an update", |it| it.apply(vec![own_goal("replicas: 2, env: { A: b }")])),
-    ("a deletion", |it| it.apply(vec![Command::Delete { application: own() }])),
-    ("a node that is not ready", |it| it.change_cluster(|it| it.node("n").report.ready = false)),
+    ("more replicas", |it| {
+        it.apply(vec![own_goal("replicas: 2")])
+    }),
+    ("an update", |it| {
+        it.apply(vec![own_goal("replicas: 2, env: { A: b }")])
+    }),
+    ("a deletion", |it| {
+        it.apply(vec![Command::Delete { application: own() }])
+    }),
+    ("a node that is not ready", |it| {
+        it.change_cluster(|it| it.node("n").report.ready = false)
+    }),
     ("a lost site", |it| {
         let (cluster, session) = (name(CLOUDS + 1), 1);
         it.apply(vec![Command::Lost { cluster, session }]);
