@@ -11,7 +11,7 @@ use std::{
 
 use control_model::{feature::Feature, name::Name};
 use control_raft::{CommitNotice, Done, Ended, Member, PostError, ProposeError};
-use control_state::{base::KnowledgeBase, clusters::ClusterState, command::Command, mode::Mode};
+use control_state::{clusters::ClusterState, command::Command, mode::Mode};
 use futures::future::BoxFuture;
 use netmanager_api::conditions::Conditions;
 use tokio::time::{Instant, timeout};
@@ -90,15 +90,12 @@ impl Lead {
         leader: &Member,
         ask: &Ask,
     ) -> Result<Result<Answer, AskError>, PostError> {
-        let is_large = |base: &KnowledgeBase| {
-            base.clusters().anchors().is_some() && base.meta().supports(Feature::LargeMeshes)
-        };
         match ask {
             Ask::Propose(_) | Ask::Settle(_) if ask.can_batch() => {
                 Ok(self.leader_client.forward(leader, ask).await)
             }
             Ask::Planned { index } => Ok(self.leader_client.planned(leader, *index).await),
-            _ if ask.is_routine() && self.replica.read(is_large) => {
+            _ if ask.is_routine() && self.is_large() => {
                 Ok(self.leader_client.routine(leader, ask.clone()).await)
             }
             _ => self.post_ask(leader, ask).await,
@@ -112,6 +109,13 @@ impl Lead {
     ) -> Result<Result<Answer, AskError>, PostError> {
         let limit = ask.limit(self.pace.lease());
         self.network.post(leader, ASK, ask, limit).await
+    }
+
+    /// True if the mesh has anchors, and all leads know the requests that such a mesh needs.
+    pub(crate) fn is_large(&self) -> bool {
+        self.replica.read(|base| {
+            base.clusters().anchors().is_some() && base.meta().supports(Feature::LargeMeshes)
+        })
     }
 
     pub fn mode(&self) -> Mode {

@@ -6,12 +6,16 @@ use std::{
 };
 
 use control_model::name::AppName;
-use control_planner::health::{Evidence, Judge, ServiceHealth, Severity};
+use control_planner::health::{Code, Evidence, Judge, ServiceHealth, Severity};
 use control_raft::Replica;
 use control_state::{base::KnowledgeBase, marks::ObjectKey};
 
+use crate::usage_state::{Live, Unwell};
+
 /// The slots that are judged under one hold of the lock: a few milliseconds.
 const SLOTS_AT_ONCE: usize = 400;
+/// A mesh with no more slots is judged as a whole each time.
+const SLOTS_IN_TURN: usize = 5_000;
 
 /// The first of `names` that have so many slots together, or all.
 fn first<'a>(
@@ -62,6 +66,12 @@ pub struct Rota {
     last: Option<AppName>,
 }
 
+impl Default for Rota {
+    fn default() -> Self {
+        Self::with_turns(SLOTS_IN_TURN)
+    }
+}
+
 impl Rota {
     #[must_use]
     pub const fn with_turns(turns: usize) -> Self {
@@ -71,6 +81,28 @@ impl Rota {
             unwell: BTreeSet::new(),
             last: None,
         }
+    }
+
+    /// Goes on from the leader's last judgement.
+    #[must_use]
+    pub fn after(live: &Live) -> Self {
+        let known = live.unwell.clone();
+        Self {
+            seen: known.as_ref().map(|it| it.index),
+            unwell: known.map(|it| it.applications).unwrap_or_default(),
+            ..Self::default()
+        }
+    }
+
+    /// The summary of the `services` that it has just judged.
+    pub(crate) fn unwell(&self, services: &[ServiceHealth]) -> Option<Unwell> {
+        let unwell = services.iter().filter(|it| {
+            it.condition.severity > Severity::Ok && it.condition.code != Code::Offline
+        });
+        Some(Unwell {
+            index: self.seen?,
+            applications: unwell.map(|it| it.name.app()).collect(),
+        })
     }
 
     pub fn judge(

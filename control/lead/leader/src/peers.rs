@@ -48,6 +48,7 @@ pub fn routes(lead: Arc<Lead>) -> Router {
         .route(rendezvous_sync::ANNOUNCE, post(announce))
         .route(usage::FORWARD, post(hear_usage))
         .route(usage::LIVE, post(live))
+        .route(usage::NOTABLE, post(notable))
         .route(usage::REPORT, post(report))
         .route(usage::SERIES, post(series))
         .route(usage::TRAFFIC, post(traffic))
@@ -200,6 +201,10 @@ async fn hear_usage(FromMember(lead, body): FromMember) -> Reply {
 async fn live(FromMember(lead, body): FromMember) -> Reply {
     let app: Option<AppName> = read(&body)?;
     write(&lead.usage.live(app.as_ref()))
+}
+
+async fn notable(FromMember(lead, _): FromMember) -> Reply {
+    write(&lead.usage.live(None).notable())
 }
 
 async fn report(FromMember(lead, body): FromMember) -> Reply {

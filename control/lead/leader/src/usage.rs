@@ -39,6 +39,7 @@ use crate::{
 
 pub(crate) const FORWARD: &str = "/raft/v1/usage";
 pub(crate) const LIVE: &str = "/raft/v1/usage/live";
+pub(crate) const NOTABLE: &str = "/raft/v1/usage/notable";
 pub(crate) const REPORT: &str = "/raft/v1/usage/report";
 pub(crate) const SERIES: &str = "/raft/v1/usage/series";
 pub(crate) const TRAFFIC: &str = "/raft/v1/usage/traffic";
@@ -133,6 +134,15 @@ impl Lead {
     pub async fn live(&self, app: Option<AppName>) -> Result<Arc<Live>, AskError> {
         self.ask_monitor(LIVE, &app, || self.usage.live(app.as_ref()))
             .await
+    }
+
+    /// The leader's view as far as findings need it. That of a small mesh is whole.
+    pub async fn notable(&self) -> Result<Arc<Live>, AskError> {
+        if !self.is_large() {
+            return self.live(None).await;
+        }
+        let own = || Arc::new(self.usage.live(None).notable());
+        self.ask_monitor(NOTABLE, &(), own).await
     }
 
     /// The measured bytes per second among some clusters.

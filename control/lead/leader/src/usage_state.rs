@@ -34,11 +34,36 @@ pub struct Live {
     pub network: NetworkLoad,
     pub calls: Calls,
     pub instances: InstanceReadings,
+    pub unwell: Option<Unwell>,
+}
+
+/// The applications that were not well when the leader last judged the mesh. Those of offline sites do not count.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Unwell {
+    /// The last log entry before that.
+    pub(crate) index: u64,
+    pub(crate) applications: BTreeSet<AppName>,
 }
 
 impl Live {
     /// The part about an application's services, and the links of these and of their callers.
     pub(crate) fn of(&self, app: &AppName) -> Self {
+        self.about(|it| it.is_of(app))
+    }
+
+    /// The part that findings are made from: lost and dropped packets, and the services that may be unwell.
+    pub(crate) fn notable(&self) -> Self {
+        let is_notable = |name: &ServiceName| {
+            (self.unwell.as_ref()).is_none_or(|it| it.applications.contains(&name.app()))
+        };
+        let mut notable = self.about(is_notable);
+        notable.network.loss.clone_from(&self.network.loss);
+        notable.network.drops.clone_from(&self.network.drops);
+        notable.unwell.clone_from(&self.unwell);
+        notable
+    }
+
+    fn about(&self, is_meant: impl Fn(&ServiceName) -> bool) -> Self {
         fn only<T: Clone>(
             all: &BTreeMap<ServiceName, T>,
             keep: impl Fn(&ServiceName, &T) -> bool,
@@ -48,26 +73,27 @@ impl Live {
                 .collect()
         }
         Self {
+            unwell: None,
             loads: Loads {
-                services: only(&self.loads.services, |it, _| it.is_of(app)),
+                services: only(&self.loads.services, |it, _| is_meant(it)),
                 links: only(&self.loads.links, |from, links| {
-                    from.is_of(app) || links.keys().any(|to| to.is_of(app))
+                    is_meant(from) || links.keys().any(&is_meant)
                 }),
                 callers: only(&self.loads.callers, |from, it| {
-                    from.is_of(app) || it.called.iter().any(|to| to.is_of(app))
+                    is_meant(from) || it.called.iter().any(&is_meant)
                 }),
             },
-            instances: only(&self.instances, |it, _| it.is_of(app)),
-            autoscalers: only(&self.autoscalers, |it, _| it.is_of(app)),
+            instances: only(&self.instances, |it, _| is_meant(it)),
+            autoscalers: only(&self.autoscalers, |it, _| is_meant(it)),
             network: NetworkLoad {
-                refused: only(&self.network.refused, |it, _| it.is_of(app)),
+                refused: only(&self.network.refused, |it, _| is_meant(it)),
                 ..NetworkLoad::default()
             },
             calls: Calls {
                 forbidden: BTreeMap::new(),
-                services: only(&self.calls.services, |it, _| it.is_of(app)),
+                services: only(&self.calls.services, |it, _| is_meant(it)),
                 links: only(&self.calls.links, |from, links| {
-                    from.is_of(app) || links.keys().any(|to| to.is_of(app))
+                    is_meant(from) || links.keys().any(&is_meant)
                 }),
             },
         }

@@ -435,7 +435,17 @@ pub(crate) fn binding(
 
 /// The clusters, with the fields that time alone changes. A watch would not learn of such a change.
 pub(crate) fn clusters(base: &KnowledgeBase, measured: &Measurements, now_ms: u64) -> Vec<Cluster> {
-    let secret_users = base.applications().secret_users();
+    let mut secret_users = base.applications().secret_users();
+    // A member's secrets can go only to its own site.
+    let is_unsited = |it: &(&ServiceName, _)| base.applications().site_of(it.0).is_none();
+    let sited = secret_users.extract_if(.., |it| !is_unsited(it));
+    let mut by_site = BTreeMap::<_, Vec<_>>::new();
+    for it in sited {
+        by_site
+            .entry(base.applications().site_of(it.0))
+            .or_default()
+            .push(it);
+    }
     let mut orphans = BTreeMap::<_, Vec<_>>::new();
     for (slot, it) in base.recovery().orphans() {
         orphans.entry(&it.cluster).or_default().push(slot);
@@ -450,6 +460,8 @@ pub(crate) fn clusters(base: &KnowledgeBase, measured: &Measurements, now_ms: u6
         }
         shown.orphans.dedup();
         shown.reported_ms = it.heard_ms(base.meta(), now_ms);
+        let own = by_site.get(&Some(name)).map_or(&[][..], |it| it);
+        let secret_users = [&secret_users, own].concat();
         shown.unguarded = unguarded(
             &it.facts,
             exposure::unguarded_secrets(base, name, &secret_users),

@@ -27,8 +27,6 @@ use crate::{
 const IDLE_INTERVAL: Duration = Duration::from_secs(20);
 /// The slots that are copied under one hold of the replica's lock.
 const SLOTS_AT_ONCE: usize = 8_192;
-/// The slots that are judged in each interval although nothing speaks against them.
-const SLOTS_IN_TURN: usize = 5_000;
 
 #[derive(Debug)]
 struct Monitor {
@@ -54,7 +52,7 @@ impl Monitor {
             waves,
             demands: Demands::default(),
             sampler: Sampler::default(),
-            rota: Rota::with_turns(SLOTS_IN_TURN),
+            rota: Rota::default(),
             live: Arc::default(),
             learnt,
         }
@@ -89,6 +87,7 @@ impl Monitor {
             network: NetworkLoad::of(inventory, &readings, reports),
             calls: readings.calls,
             instances: readings.instances,
+            unwell: None,
         });
         (commands, rates)
     }
@@ -146,6 +145,7 @@ pub(super) async fn run(lead: &Lead) {
             let health = monitor.rota.judge(&replica, &evidence, log_now_ms);
             let baseline = records.events.baseline();
             let found = replica.read(|base| baseline.observe(base, measured, &health, now.unix_ms));
+            Arc::make_mut(&mut monitor.live).unwell = monitor.rota.unwell(&health);
             if let Some(events) = records.events.with(found, now.unix_ms) {
                 records.events = Arc::new(events);
             }

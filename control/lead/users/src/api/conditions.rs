@@ -12,7 +12,7 @@ use control_planner::{
     measured::Degradation,
 };
 use weft_explain::show::units::{moment, span};
-use weft_lead_leader::health::judge;
+use weft_lead_leader::health::{Rota, judge};
 
 use super::{Answer, Freshness, Read, Users, measured::from_leader, params, scope::Scope};
 
@@ -23,7 +23,7 @@ pub(super) async fn conditions(
     scope: Scope,
     query: Read,
 ) -> Answer<List<ServiceCondition>> {
-    list(users, scope, query, |all, now_ms| {
+    list(users, (scope, query), Wanted::All, |all, now_ms| {
         all.iter().map(|it| with_slots(it, now_ms)).collect()
     })
     .await
@@ -36,23 +36,35 @@ pub(super) async fn problems(
     scope: Scope,
     query: Read,
 ) -> Answer<List<ServiceProblem>> {
-    list(users, scope, query, find_problems).await
+    list(users, (scope, query), Wanted::Problems, find_problems).await
+}
+
+#[derive(Clone, Copy)]
+enum Wanted {
+    All,
+    Problems,
 }
 
 async fn list<T: Send + 'static>(
     Users { lead, jobs, .. }: Users,
-    scope: Scope,
-    query: Read,
+    (scope, query): (Scope, Read),
+    wanted: Wanted,
     format: fn(Vec<ServiceHealth>, u64) -> Vec<T>,
 ) -> Answer<List<T>> {
     let fresh = Freshness::of(&lead, params(query)?).await?;
     let mut warnings = Vec::new();
-    let live = from_leader(fresh, lead.live(None), &mut warnings).await;
+    let live = match wanted {
+        Wanted::All => from_leader(fresh, lead.live(None), &mut warnings).await,
+        Wanted::Problems => from_leader(fresh, lead.notable(), &mut warnings).await,
+    };
     let (observed, now_ms) = (lead.observations(), lead.log_now_ms());
     let job = move |_| {
         let evidence = observed.evidence(Some(&live));
         let list = lead.replica.read(|base| fresh.list(base, Vec::<T>::new()));
-        let mut health = judge(&lead.replica, None, &evidence, now_ms);
+        let mut health = match wanted {
+            Wanted::All => judge(&lead.replica, None, &evidence, now_ms),
+            Wanted::Problems => Rota::after(&live).judge(&lead.replica, &evidence, now_ms),
+        };
         health.retain(|it| scope.lists(it.name.namespace.as_str()));
         let items = format(health, now_ms);
         List {

@@ -19,7 +19,7 @@ use weft_explain::{
 };
 use weft_lead_access::problem::Refusal;
 use weft_lead_clusters::{fleet::fleet, rollout::rollout};
-use weft_lead_leader::{Lead, Live, health::judge};
+use weft_lead_leader::{Lead, Live, health::Rota};
 
 use super::{Answer, Freshness, Users, conditions, count, leads, measured, scope::Scope, show};
 
@@ -59,15 +59,11 @@ pub(super) async fn diagnosis(State(users): State<Users>, scope: Scope) -> Answe
 async fn diagnose(users: Users) -> Result<CachedDiagnosis, Refusal> {
     let (reply, jobs) = (own_reply(&users.lead).await, users.jobs.clone());
     let mut warnings = Vec::new();
-    let live = measured::from_leader(freshness(&reply), users.lead.live(None), &mut warnings).await;
+    let live = measured::from_leader(freshness(&reply), users.lead.notable(), &mut warnings).await;
     let job = move |_| {
         let (observed, now_ms) = (users.lead.observations(), users.lead.log_now_ms());
-        let health = judge(
-            &users.lead.replica,
-            None,
-            &observed.evidence(Some(&live)),
-            now_ms,
-        );
+        let health =
+            Rota::after(&live).judge(&users.lead.replica, &observed.evidence(Some(&live)), now_ms);
         let found = (
             nodes(&users.lead),
             conditions::find_problems(health, now_ms),

@@ -8,8 +8,8 @@ use axum::{
 };
 use control_api::http::{
     Autoscaler, CallSeries, CallStep, Cause, DeclaredLink, Ejection, Forecast, InstanceLoad,
-    InstanceUsage, Link, List, NodeDrops, PathLoss, ReadQuery, Responses, ServiceLoad, Spill,
-    Traffic,
+    InstanceUsage, Link, List, NodeDrops, NotableQuery, PathLoss, ReadQuery, Responses,
+    ServiceLoad, Spill, Traffic,
 };
 use control_model::{
     goal::{self, Autoscale, Bandwidth, Latency, PolicyName},
@@ -60,7 +60,7 @@ pub(super) async fn from_leader<T: Default>(
 /// Lists rows made of the visible goals and the leader's live figures. The replica is locked only to copy pointers.
 async fn list_live<T: Send + 'static>(
     Users { lead, jobs, .. }: Users,
-    (scope, query): (Scope, Read),
+    (scope, query, filter): (Scope, Read, NotableQuery),
     rows: impl FnOnce(&[Arc<AppState>], &Live) -> Vec<T> + Send + 'static,
 ) -> Answer<List<T>> {
     let goals = list(&lead, query, |base| {
@@ -73,7 +73,10 @@ async fn list_live<T: Send + 'static>(
         stale: goals.stale,
         age_ms: goals.age_ms,
     };
-    let live = from_leader(fresh, lead.live(None), &mut goals.warnings).await;
+    let live = match filter.notable {
+        true => from_leader(fresh, lead.notable(), &mut goals.warnings).await,
+        false => from_leader(fresh, lead.live(None), &mut goals.warnings).await,
+    };
     let job = move |_| List {
         items: rows(&goals.items, &live),
         total: None,
@@ -101,7 +104,7 @@ pub(super) async fn links(
             .map(|it| links_of(&it.spec, live, &planned, |_, _| true));
         links.flatten().collect::<Vec<_>>()
     };
-    list_live(users, (scope, query), rows).await
+    list_live(users, (scope, query, NotableQuery::default()), rows).await
 }
 
 /// The links from an application's services for which `keep` accepts caller and callee.
@@ -238,7 +241,7 @@ async fn list_network<T: Send>(
         stale: found.stale,
         age_ms: found.age_ms,
     };
-    let live = from_leader(fresh, lead.live(None), &mut found.warnings).await;
+    let live = from_leader(fresh, lead.notable(), &mut found.warnings).await;
     found.items = lead.replica.read(|base| items(base, &live));
     Ok(Json(found))
 }
@@ -278,20 +281,21 @@ fn traffic(rate: Rate, policy: Option<PolicyName>) -> Traffic {
 }
 
 /// The load, calls and autoscaler of each service. A deployer sees its namespaces.
-#[utoipa::path(get, path = "/v1/loads", params(ReadQuery, control_api::http::NotableQuery),
+#[utoipa::path(get, path = "/v1/loads", params(ReadQuery, NotableQuery),
     responses((status = 200, body = List<ServiceLoad>)))]
 pub(super) async fn loads(
     State(users): State<Users>,
     scope: Scope,
-    filter: super::Params<control_api::http::NotableQuery>,
+    filter: super::Params<NotableQuery>,
     query: Read,
 ) -> Answer<List<ServiceLoad>> {
     let lead = users.lead.clone();
-    let items = match super::params(filter)?.notable {
+    let filter = super::params(filter)?;
+    let items = match filter.notable {
         true => degraded_loads,
         false => service_loads,
     };
-    let mut loads = list_live(users, (scope, query), items).await?;
+    let mut loads = list_live(users, (scope, query, filter), items).await?;
     lead.replica.read(|base| {
         for load in &mut loads.items {
             let name = load.service.parse().ok();

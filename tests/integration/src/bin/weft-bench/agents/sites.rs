@@ -33,8 +33,8 @@ pub(crate) const MANY: &str = "1000 sites";
 pub(crate) const MOST: &str = "10000 sites";
 pub(super) const SIZES: [(usize, &str); 4] =
     [(10, FEW), (100, SOME), (1_000, MANY), (10_000, MOST)];
-/// The largest IPv4 range has blocks for about 4,000 nodes.
-const MAX_WITH_IPV4: usize = 4_000;
+/// The largest IPv4 range has blocks for about 8,000 nodes.
+const MAX_WITH_IPV4: usize = 8_000;
 
 /// The most of any site: its peers, the bytes of its table as JSON, and the bytes of its stream while it is idle.
 pub(crate) const PEERS: &str = "site_peers";
