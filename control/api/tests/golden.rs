@@ -6,7 +6,7 @@ use control_api::{
     call::{CallOperation, ExecQuery, LogsQuery},
     http::{Application, Problem},
     join::{Certificate, JoinRequest, Joined, NodeRequest, RenewRequest},
-    stream::{Assignments, Call, FromAgent, Hello, ResumePoint, ToAgent, Welcome},
+    stream::{Assignments, Call, FromAgent, Hello, ResumePoint, TablePatch, ToAgent, Welcome},
     watch::WatchEvent,
 };
 use control_model::{
@@ -19,7 +19,7 @@ use control_model::{
 };
 use netmanager_api::{
     conditions::{BackendLoad, Conditions, Coordinate, NodeCoordinate},
-    table::{Mesh, Node, Revision, Table},
+    table::{Mesh, Node, Revision, Service, Table},
 };
 use serde::{Serialize, de::DeserializeOwned};
 
@@ -334,6 +334,18 @@ fn a_leads_messages_have_golden_files() {
     };
     let tables = BTreeMap::from([("edge-1".to_owned(), table)]);
     golden("to_agent_tables", &ToAgent::Tables(tables));
+    let patch = TablePatch {
+        revision: Revision {
+            incarnation: 0,
+            index: 42,
+        },
+        nodes: vec!["edge-1".to_owned()],
+        services: vec![Service {
+            name: id(0).service,
+            ..Service::default()
+        }],
+    };
+    golden("to_agent_patch", &ToAgent::Patch(patch));
 }
 
 #[test]

@@ -100,11 +100,7 @@ struct Streams {
 }
 
 /// Asserts that the entries that have changed since `seen` turn a node's table into the present one.
-fn check_entries(
-    (kb, cluster, seen): (&KnowledgeBase, &Name, u64),
-    mut old: Table,
-    new: &Table,
-) {
+fn check_entries((kb, cluster, seen): (&KnowledgeBase, &Name, u64), mut old: Table, new: &Table) {
     for service in &mut old.services {
         let name = service.name.parse().unwrap();
         if !kb.entry_changed(&name, seen) {

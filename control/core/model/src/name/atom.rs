@@ -168,7 +168,14 @@ mod tests {
         let (one, two) = (Atom::from("said"), Atom::from("said".to_owned()));
         assert_eq!((&one, &*one), (&two, "said"));
         assert!(Arc::ptr_eq(&one.0, &two.0));
-        assert!(Atom::from("a") < Atom::from("b"));
+        let long = "sixteen-letters-";
+        let starts = ["", "a", "a\0", "ab", "b", "é", &long[..15], long];
+        let all = starts.map(|it| ["", "\0", "a", "b"].map(|end| format!("{it}{end}")));
+        for a in all.as_flattened() {
+            for b in all.as_flattened() {
+                assert_eq!(Atom::from(&**a).cmp(&Atom::from(&**b)), a.cmp(b));
+            }
+        }
 
         let mut texts = InternTable::default();
         let atoms: Vec<_> = (0..2 * FEW).map(|it| texts.atom(&it.to_string())).collect();

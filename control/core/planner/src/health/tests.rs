@@ -1,4 +1,5 @@
 use control_model::{
+    host::ClusterKind,
     report::{InstanceReport, Phase, Report},
     usage::{InstanceStats, LastExit},
 };
@@ -186,6 +187,25 @@ fn a_first_instance_without_a_probe_is_healthy_once_it_has_stayed_up() {
         (mesh.verdict(), mesh.trial()),
         ((Code::Healthy, Severity::Ok), None)
     );
+}
+
+#[test]
+fn a_pod_whose_port_is_probed_is_on_trial_only_after_a_crash() {
+    let on_kubernetes = |fields| {
+        let mut mesh = Mesh::of(fields);
+        assert_eq!(mesh.verdict().0, Code::OnTrial);
+        let cluster = mesh.world.live(&slot(SLOT)).1.cluster.clone();
+        let mut raw = mesh.world.kb.raw();
+        raw.clusters.get_mut(&cluster).unwrap().kind = Some(ClusterKind::Kubernetes);
+        drop(raw);
+        mesh
+    };
+    let udp = on_kubernetes("ports: [{ port: 53, protocol: UDP }]");
+    assert_eq!(udp.verdict().0, Code::OnTrial);
+    let mut tcp = on_kubernetes("ports: [{ port: 80 }]");
+    assert_eq!((tcp.verdict().0, tcp.trial()), (Code::Healthy, None));
+    tcp.crash(0);
+    assert!(tcp.trial().is_some());
 }
 
 #[test]

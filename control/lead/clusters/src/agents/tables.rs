@@ -510,6 +510,25 @@ spec:
     }
 
     #[test]
+    fn a_patch_gives_the_tables_that_would_have_been_sent() {
+        let (mut base, mut whole, mut sent) = (base(), SentState::default(), SentState::default());
+        sent.takes_patches = true;
+        let nodes = ["n1", "n2", "n3"];
+        report(&mut base, &nodes, 100);
+        run_shop(&mut base, &nodes);
+        news(&base, &edge(), &mut whole);
+        let ToAgent::Tables(known) = news(&base, &edge(), &mut sent).remove(0) else {
+            panic!("a stream begins with tables");
+        };
+        say(&mut base, &nodes, 3);
+        let [ToAgent::Patch(patch)] = &news(&base, &edge(), &mut sent)[..] else {
+            panic!("only a backend has changed");
+        };
+        let patched = ToAgent::Tables(patch.apply(|node| known.get(node)));
+        assert_eq!([patched], *news(&base, &edge(), &mut whole));
+    }
+
+    #[test]
     fn leads_that_await_a_restore_send_only_the_tables_of_new_nodes() {
         let (mut base, mut sent) = (base(), SentState::default());
         let (cluster, incarnation, steps) = (edge(), 0, 1);
