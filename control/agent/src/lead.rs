@@ -373,6 +373,7 @@ impl LeadClient {
         );
         alive.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut encoder = ReportEncoder::default();
+        let mut orders = Vec::new();
         let mut has_new_facts = false;
         let mut declaration = None;
         let (mut volumes, mut sent_volumes): (VolumeList, VolumeList) = (None, None);
@@ -407,7 +408,15 @@ impl LeadClient {
                                 None => continue,
                             }
                         }
-                        ToAgent::Assignments(assignments) => Event::Ordered(assignments),
+                        ToAgent::Assignments(assignments) => {
+                            orders.clone_from(&assignments.list);
+                            Event::Ordered(assignments)
+                        }
+                        ToAgent::Reordered(patch) => {
+                            let assignments = patch.apply(orders);
+                            orders = assignments.list.clone();
+                            Event::Ordered(assignments)
+                        }
                         ToAgent::Tables(tables) => Event::Tabled(tables),
                         ToAgent::Patch(patch) => Event::Patched(patch),
                         ToAgent::Record(app, record) => Event::Record(app, record),

@@ -3,7 +3,7 @@
 //! | Number | Release | Change |
 //! |---|---|---|
 //! | 1 | 0.5.0 | states no number, and wants the flags of [`FLAGS_OF_1`] |
-//! | 2 | 0.6.0 | states its number; an agent takes [`TablePatch`](crate::stream::TablePatch) |
+//! | 2 | 0.6.0 | states its number; an agent takes patches of tables and assignments |
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer, ser::SerializeMap};
 

@@ -14,6 +14,7 @@
 //!                  Renewed{sequence, reached} the leader counted this Alive
 //!                  Assignments, Tables        after Welcome what the agent has not, then whenever they changed
 //!                  Patch                      in place of Tables, if only backends have changed
+//!                  Reordered                  in place of later Assignments, with only the changed applications
 //!                  Record                     whenever an application that it keeps has changed
 //!                  Conditions                 of the mesh, when they changed
 //! ```
@@ -24,10 +25,13 @@
 //! no history. A lead resumes from [`Hello::reached`] if it can, because hundreds of agents reconnect at once when a
 //! lead fails. Revisions order the messages of leads that lag differently; the agent never goes back to an older one.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use control_model::{
-    assignment::Assignment,
+    assignment::{Assignment, Want},
     copy_order::Retirement,
     facts::{ClusterFacts, FactDetails},
     host::NodeOrder,
@@ -166,6 +170,8 @@ pub enum ToAgent {
     Tables(BTreeMap<String, Table>),
     /// Only to an agent of [`Protocol::OWN`].
     Patch(TablePatch),
+    /// Only to an agent of [`Protocol::OWN`].
+    Reordered(AssignmentPatch),
     /// The mesh's coordinates and load, as far as this cluster's tables refer to them; complete.
     Conditions(Conditions),
     /// A request for logs, exec or port forwarding.
@@ -221,6 +227,32 @@ pub struct Assignments {
     pub published: Vec<Publication>,
 }
 
+/// The difference from the last assignments of the same stream.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AssignmentPatch {
+    pub applications: BTreeSet<String>,
+    /// Their list has all orders of these applications, and no others. The rest is complete.
+    pub assignments: Assignments,
+}
+
+impl AssignmentPatch {
+    /// The complete assignments, given the `last` list.
+    #[must_use]
+    pub fn apply(self, mut last: Vec<Assignment>) -> Assignments {
+        last.retain(|it| !self.applications.contains(it.id.application()));
+        last.extend(self.assignments.list);
+        let is_run = |it: &Assignment| it.want != Want::Stop;
+        last.sort_by(|a, b| {
+            let [one, other] = [a, b].map(|it| it.id.service.split('/'));
+            is_run(a).cmp(&is_run(b)).then_with(|| one.cmp(other))
+        });
+        Assignments {
+            list: last,
+            ..self.assignments
+        }
+    }
+}
+
 /// The parameters of an agent's session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Welcome {
@@ -261,18 +293,23 @@ pub struct TablePatch {
 impl TablePatch {
     /// The patched copies of the nodes' tables, as far as `known` has them.
     pub fn apply<'a>(&self, known: impl Fn(&str) -> Option<&'a Table>) -> BTreeMap<String, Table> {
-        let newer = BTreeMap::from_iter(self.services.iter().map(|it| (&it.name, it)));
-        let patched = self.nodes.iter().filter_map(|node| {
-            let mut table = known(node)?.clone();
-            table.revision = self.revision;
-            for service in &mut table.services {
-                if let Some(newer) = newer.get(&service.name) {
-                    service.patch(newer);
-                }
-            }
-            Some((node.clone(), table))
-        });
+        let patched = self
+            .nodes
+            .iter()
+            .filter_map(|node| Some((node.clone(), self.applied_to(known(node)?.clone()))));
         patched.collect()
+    }
+
+    #[must_use]
+    pub fn applied_to(&self, mut table: Table) -> Table {
+        let newer = BTreeMap::from_iter(self.services.iter().map(|it| (&it.name, it)));
+        table.revision = self.revision;
+        for service in &mut table.services {
+            if let Some(newer) = newer.get(&service.name) {
+                service.patch(newer);
+            }
+        }
+        table
     }
 }
 

@@ -6,7 +6,10 @@ use control_api::{
     call::{CallOperation, ExecQuery, LogsQuery},
     http::{Application, Problem},
     join::{Certificate, JoinRequest, Joined, NodeRequest, RenewRequest},
-    stream::{Assignments, Call, FromAgent, Hello, ResumePoint, TablePatch, ToAgent, Welcome},
+    stream::{
+        AssignmentPatch, Assignments, Call, FromAgent, Hello, ResumePoint, TablePatch, ToAgent,
+        Welcome,
+    },
     watch::WatchEvent,
 };
 use control_model::{
@@ -346,6 +349,14 @@ fn a_leads_messages_have_golden_files() {
         }],
     };
     golden("to_agent_patch", &ToAgent::Patch(patch));
+    let patch = AssignmentPatch {
+        applications: [id(3).application().to_owned()].into(),
+        assignments: Assignments {
+            list: vec![order(3, Want::Stop)],
+            ..Assignments::default()
+        },
+    };
+    golden("to_agent_reordered", &ToAgent::Reordered(patch));
 }
 
 #[test]

@@ -52,7 +52,7 @@ use tokio::{
     io::{AsyncRead, AsyncWrite},
     net::{TcpListener, TcpStream},
     sync::{OwnedSemaphorePermit, Semaphore},
-    time::timeout,
+    time::{Instant, sleep_until, timeout},
 };
 use tokio_rustls::{LazyConfigAcceptor, server::TlsStream};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
@@ -78,6 +78,12 @@ const STREAMS: u32 = 256;
 const PROBE: Duration = Duration::from_secs(5);
 /// Back-off after a failed accept.
 const EXHAUSTED: Duration = Duration::from_millis(100);
+
+/// With more connections, a lead [makes way](make_way) after every few new ones.
+const MANY_CONNECTIONS: usize = 256;
+const ACCEPTED_AT_ONCE: u64 = 4;
+const BUSY_LAG: Duration = Duration::from_millis(15);
+const MAX_ACCEPT_PAUSE: Duration = Duration::from_millis(250);
 
 /// Connection limit of the main listener: the agents of a full mesh, with headroom.
 pub(crate) const CONNECTIONS: usize = 12_288;
@@ -193,7 +199,10 @@ impl Listener {
             limits: self.limits,
         });
         let room = Arc::new(Semaphore::new(self.connections));
-        loop {
+        for turn in 0_u64.. {
+            if turn.is_multiple_of(ACCEPTED_AT_ONCE) && tasks.len() > MANY_CONNECTIONS {
+                make_way().await;
+            }
             let accepted = tokio::select! {
                 accepted = accept(&self.listener, &room) => accepted,
                 () = shutdown.cancelled() => break,
@@ -227,6 +236,19 @@ impl Listener {
         }
         tasks.close();
         tasks.wait().await;
+    }
+}
+
+/// Waits while the lead is busy, as a late timer shows. Otherwise the handshakes of returning sites would delay Raft
+/// and the other sites' renewals, which would then reconnect too.
+async fn make_way() {
+    let started = Instant::now();
+    while started.elapsed() < MAX_ACCEPT_PAUSE {
+        let due = Instant::now() + Duration::from_millis(1);
+        sleep_until(due).await;
+        if due.elapsed() < BUSY_LAG {
+            return;
+        }
     }
 }
 

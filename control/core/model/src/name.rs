@@ -268,6 +268,14 @@ pub struct InstanceId {
     pub epoch: u64,
 }
 
+impl InstanceId {
+    /// `namespace/application`.
+    #[must_use]
+    pub fn application(&self) -> &str {
+        self.service.rsplit_once('/').map_or("", |it| it.0)
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -132,6 +132,12 @@ impl Streams {
             }
             let published = control_state::publish::project(kb, name);
             let orders = (assignment::project(kb, name), published);
+            if let Some(changed) = seen.and_then(|it| kb.reordered(name, it)) {
+                let is_kept = |it: &&Assignment| !changed.contains(it.id.application());
+                let [old, new] = [&self.orders[name].0, &orders.0]
+                    .map(|it| Vec::from_iter(it.iter().filter(is_kept)));
+                assert_eq!(old, new, "orders of {name} beside those of {changed:?}");
+            }
             if seen.is_none_or(|seen| kb.orders_changed(name, seen)) {
                 self.orders.insert(name.clone(), orders);
             } else {

@@ -5,7 +5,11 @@
 //! it does not know, because only that report clears an owed stop. It may forget an instance that it has reported as
 //! stopped and that no list names.
 
-use std::{borrow::Cow, collections::BTreeMap, sync::Arc};
+use std::{
+    borrow::Cow,
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use control_model::{
     assignment::{Assignment, NodeSpread, Run, Want},
@@ -34,6 +38,16 @@ mod movers;
 /// The assignments of `cluster`, stops first.
 #[must_use]
 pub fn project(kb: &KnowledgeBase, cluster: &Name) -> Vec<Assignment> {
+    project_some(kb, cluster, None)
+}
+
+/// Those of these applications, or all.
+#[must_use]
+pub fn project_some(
+    kb: &KnowledgeBase,
+    cluster: &Name,
+    applications: Option<&BTreeSet<String>>,
+) -> Vec<Assignment> {
     let stop = |id: InstanceId, runtime: &Runtime| Assignment {
         id,
         want: Want::Stop,
@@ -47,6 +61,7 @@ pub fn project(kb: &KnowledgeBase, cluster: &Name) -> Vec<Assignment> {
         .get(cluster)
         .into_iter()
         .flatten()
+        .filter(|id| applications.is_none_or(|it| it.contains(id.application())))
         .cloned();
     let owed = owed.map(|id| {
         // The instance's own template is gone; only the service's current one is known.
@@ -67,6 +82,7 @@ pub fn project(kb: &KnowledgeBase, cluster: &Name) -> Vec<Assignment> {
     let slots = index
         .within(cluster)
         .into_iter()
+        .filter(|service| applications.is_none_or(|it| it.contains(&service.app().to_string())))
         .flat_map(|service| kb.bindings.range(service.slots()));
     for (slot, bindings) in slots {
         for (epoch, binding) in bindings.iter().filter(|(_, b)| b.cluster == *cluster) {

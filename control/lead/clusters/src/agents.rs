@@ -607,7 +607,7 @@ async fn push(
     let mut changes = lead.changes_for(cluster);
     // Stops would wait in the socket, and reach instances that the cluster is to keep when it returns.
     let checked = |message: ToAgent| {
-        let is_order = matches!(message, ToAgent::Assignments(_));
+        let is_order = matches!(message, ToAgent::Assignments(_) | ToAgent::Reordered(_));
         let may_keep = |base: &KnowledgeBase| {
             let known = base.clusters().get(cluster);
             base.clusters().is_lost(cluster) && known.is_some_and(|it| !it.replaced.is_empty())

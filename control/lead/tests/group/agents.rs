@@ -264,6 +264,9 @@ impl TestAgent {
                     self.tables.extend(tables);
                 }
                 ToAgent::Assignments(assignments) => self.assignments = assignments,
+                ToAgent::Reordered(patch) => {
+                    self.assignments = patch.apply(std::mem::take(&mut self.assignments.list));
+                }
                 ToAgent::Conditions(conditions) => self.conditions = conditions,
                 ToAgent::Call(call) => self.calls.push(call),
                 ToAgent::Addresses(addresses) => self.addresses = addresses,

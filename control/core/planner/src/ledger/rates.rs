@@ -69,9 +69,14 @@ impl Rates {
     pub fn of(inventory: &Inventory, loads: &Loads, origins: &Origins) -> Self {
         let mut rates = BTreeMap::<_, Account>::new();
         for (key, actual) in hourly(inventory, loads, &Origins::default()) {
-            rates.entry(key).or_default().actual = actual;
+            let account = rates.entry(key).or_default();
+            account.actual = actual;
+            if origins.0.is_empty() {
+                account.staying_put = actual;
+            }
         }
-        for (key, staying_put) in hourly(inventory, loads, origins) {
+        let at_home = (!origins.0.is_empty()).then(|| hourly(inventory, loads, origins));
+        for (key, staying_put) in at_home.into_iter().flatten() {
             rates.entry(key).or_default().staying_put = staying_put;
         }
         Self(rates)

@@ -45,6 +45,8 @@ mod trail;
 
 /// The place of the instances whose pods are unschedulable. No node has this name.
 pub(crate) const NO_NODE: &str = "(unschedulable)";
+/// The most applications whose orders a cluster's marks tell apart.
+const MAX_ORDERED: usize = 256;
 
 #[derive(Debug)]
 pub struct Index {
@@ -106,6 +108,10 @@ struct DirtyMarks {
     /// The latest of these, or of a change of the cluster itself.
     any: u64,
     orders: u64,
+    /// A change of the orders that may be of any application.
+    all_orders: u64,
+    /// The later changes of single applications' orders.
+    ordered: BTreeMap<AppName, u64>,
     records: u64,
     tables: u64,
     nodes: BTreeMap<Atom, NodeMarks>,
@@ -249,7 +255,8 @@ impl Index {
             return;
         }
         for cluster in touched.clusters {
-            self.dirt_of(&cluster, kb.meta.index()).orders = kb.meta.index();
+            let dirt = self.dirt_of(&cluster, kb.meta.index());
+            (dirt.orders, dirt.all_orders) = (kb.meta.index(), kb.meta.index());
         }
         let mut applications = touched.applications.clone();
         for application in &touched.applications {
@@ -607,7 +614,13 @@ impl Index {
         let mut clusters = Vec::from_iter(places.map(|it| it.0.clone()));
         clusters.dedup();
         for cluster in clusters {
-            self.dirt_of(&cluster, kb.meta.index()).orders = kb.meta.index();
+            let dirt = self.dirt_of(&cluster, kb.meta.index());
+            dirt.orders = kb.meta.index();
+            dirt.ordered.insert(service.app(), dirt.orders);
+            if dirt.ordered.len() > MAX_ORDERED {
+                dirt.ordered.clear();
+                dirt.all_orders = dirt.orders;
+            }
         }
     }
 

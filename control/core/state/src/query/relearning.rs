@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use control_model::{
     feature::Feature,
     name::{AppName, Name, ServiceName, Slot},
-    report::{NodeReport, Report},
+    report::{InstanceReport, NodeReport, Report},
 };
 
 use crate::{
@@ -70,7 +70,12 @@ pub fn evidence_in_stamps(
 
 /// Checks the tables of a cluster's nodes and the epochs of its instances.
 #[must_use]
-pub fn evidence_in_report(kb: &KnowledgeBase, cluster: &Name, report: &Report) -> Option<Evidence> {
+pub fn evidence_in_report(
+    kb: &KnowledgeBase,
+    cluster: &Name,
+    report: &Report,
+    earlier: &[InstanceReport],
+) -> Option<Evidence> {
     let nodes = report
         .nodes
         .iter()
@@ -88,15 +93,23 @@ pub fn evidence_in_report(kb: &KnowledgeBase, cluster: &Name, report: &Report) -
     let credible = tables.chain(epochs).filter(|it| it.steps <= MAX_STEPS);
     credible
         .max_by_key(|it| it.steps)
-        .or_else(|| reused_epoch(kb, cluster, report))
+        .or_else(|| reused_epoch(kb, cluster, report, earlier))
 }
 
 /// Finds an epoch that two slots have. It shows a loss even after the leads' counters have passed the cluster's.
-fn reused_epoch(kb: &KnowledgeBase, cluster: &Name, report: &Report) -> Option<Evidence> {
+///
+/// It may read all bindings, so it skips the `earlier` instances, which were examined in this incarnation.
+fn reused_epoch(
+    kb: &KnowledgeBase,
+    cluster: &Name,
+    report: &Report,
+    earlier: &[InstanceReport],
+) -> Option<Evidence> {
+    let earlier = BTreeSet::from_iter(earlier.iter().map(|it| it.id.epoch));
     let first = kb.clusters.get(cluster)?.first_epoch;
     let ids = report.instances.iter().map(|it| &it.id);
     let unbound: BTreeMap<u64, Slot> = ids
-        .filter(|id| first > 0 && id.epoch >= first)
+        .filter(|id| first > 0 && id.epoch >= first && !earlier.contains(&id.epoch))
         .filter_map(|id| Some((id.epoch, Slot::of(id).ok()?)))
         .filter(|(epoch, slot)| {
             !kb.bindings

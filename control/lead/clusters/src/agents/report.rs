@@ -93,6 +93,8 @@ pub(super) async fn keep(
     let mut says_all = false;
     // The last committed report as the agent sent it, and the time of the commit.
     let mut last: Option<(Arc<Report>, Instant)> = None;
+    // The last report that was examined for lost history, with the incarnation.
+    let mut examined: Option<(u64, Arc<Report>)> = None;
     while newest.changed().await.is_ok() {
         if let Some(limits) = limits {
             limits.log(cluster).await;
@@ -111,14 +113,20 @@ pub(super) async fn keep(
         {
             continue;
         }
-        let in_report =
-            |base: &KnowledgeBase| relearning::evidence_in_report(base, cluster, &received);
+        let in_report = |base: &KnowledgeBase| {
+            let earlier = examined
+                .as_ref()
+                .filter(|it| it.0 == base.meta().incarnation());
+            let earlier = earlier.map_or(&[][..], |it| &it.1.instances);
+            relearning::evidence_in_report(base, cluster, &received, earlier)
+        };
         if let Err(status) = witness.examine(lead, cluster, in_report).await {
             tracing::debug!(%cluster, reason = status.message(), "failed to compare the cluster's status report with the leader's state; retrying");
             tokio::time::sleep(RETRY_DELAY).await;
             newest.mark_changed();
             continue;
         }
+        examined = Some((incarnation, received.clone()));
         let report = confined(lead, cluster, &received)?;
         if logged.as_ref().is_some_and(|it| {
             lead.replica

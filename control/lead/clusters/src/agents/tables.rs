@@ -1,20 +1,21 @@
 //! Computes the updates for an agent's stream: assignments and node tables.
 //!
 //! Only tables that the Knowledge Base marks as changed are projected. Those in which only backends have changed get one
-//! patch together.
+//! patch together. So do the applications whose assignments have changed.
 //!
 //! A table that shows the same as the one before is not sent again, except while a migration waits for its nodes to
 //! acknowledge a newer revision, and in a new incarnation.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     hash::{BuildHasher, RandomState},
     time::Duration,
     vec,
 };
 
-use control_api::stream::{Assignments, ResumePoint, TablePatch, ToAgent};
+use control_api::stream::{AssignmentPatch, Assignments, ResumePoint, TablePatch, ToAgent};
 use control_model::{
+    assignment::Assignment,
     host::ManagedBy,
     name::{Atom, Name, ServiceName},
 };
@@ -33,7 +34,7 @@ const AT_ONCE: usize = 8;
 const MANY_PEERS: usize = 1_000;
 /// The pause after a round, per peer of its largest table. Every node that comes changes such a table.
 const PAUSE_PER_PEER: Duration = Duration::from_micros(100);
-/// The same for each assignment, since any change sends them all.
+/// The same for each assignment that it has projected.
 const PAUSE_PER_ASSIGNMENT: Duration = Duration::from_micros(400);
 
 /// A state of the Knowledge Base, (incarnation, log index).
@@ -74,12 +75,37 @@ struct Round {
 }
 
 /// A digest of the agent's assignments. Full copies for all clusters would outgrow the Knowledge Base.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct SentAssignments {
     /// The index up to which they are current.
     index: u64,
-    /// Keyed per stream; `None` if another lead sent them.
+    /// Of all but the list. Keyed per stream; `None` if another lead sent them.
     hash: Option<u64>,
+    /// Of each application's part of the list.
+    applications: BTreeMap<String, u64>,
+}
+
+impl SentAssignments {
+    /// Notes the orders of `only` these applications, or of all. Returns the applications whose orders differ.
+    fn note(
+        &mut self,
+        list: &[Assignment],
+        only: Option<BTreeSet<String>>,
+        keys: &RandomState,
+    ) -> BTreeSet<String> {
+        let mut hashes = BTreeMap::new();
+        for order in list {
+            let hash = hashes.entry(order.id.application()).or_default();
+            *hash = keys.hash_one((*hash, order));
+        }
+        let mut changed = only.unwrap_or_else(|| self.applications.keys().cloned().collect());
+        changed.extend(hashes.keys().map(|it| (*it).to_owned()));
+        changed.retain(|name| match hashes.get(name.as_str()) {
+            Some(&hash) => self.applications.insert(name.clone(), hash) != Some(hash),
+            None => self.applications.remove(name).is_some(),
+        });
+        changed
+    }
 }
 
 /// A digest of a sent table. Full copies for all nodes would be large.
@@ -119,7 +145,10 @@ impl SentState {
         let stands = !base.orders_changed(cluster, index)
             && sent.revoked.look(base, cluster).print == reached.revoked;
         sent.revoked_print = reached.revoked;
-        sent.orders = stands.then_some(SentAssignments { index, hash: None });
+        sent.orders = stands.then(|| SentAssignments {
+            index,
+            ..SentAssignments::default()
+        });
         sent
     }
 
@@ -229,7 +258,7 @@ impl SentState {
         }
         let orders = self.has_stops(base, cluster);
         let orders = orders.then(|| self.new_orders(base, cluster));
-        orders.flatten().map(ToAgent::Assignments)
+        orders.flatten()
     }
 
     /// Whether the agent is owed stops or an urgent revocation.
@@ -272,47 +301,45 @@ impl SentState {
             let stops = self.new_stops(base, cluster);
             return stops.into_iter().chain(tables).collect();
         }
-        let orders = self.new_orders(base, cluster).map(ToAgent::Assignments);
+        let orders = self.new_orders(base, cluster);
         self.seen = Some(round.upto);
         // The tables first: an instance that starts finds its node's services known.
         tables.chain(orders).collect()
     }
 
-    fn new_orders(&mut self, base: &KnowledgeBase, cluster: &Name) -> Option<Assignments> {
+    fn new_orders(&mut self, base: &KnowledgeBase, cluster: &Name) -> Option<ToAgent> {
         let revoked = self.revoked.look(base, cluster);
         let knows = self.revoked_print == revoked.print;
         let last = self.orders.as_ref();
         if last.is_some_and(|last| knows && !base.orders_changed(cluster, last.index)) {
             return None;
         }
-        let list = assignment::project(base, cluster);
+        let last = self.orders.get_or_insert_default();
+        let is_patch = self.takes_patches && last.hash.is_some();
+        let only = base.reordered(cluster, last.index).filter(|_| is_patch);
+        last.index = base.meta().index();
+        let mut list = assignment::project_some(base, cluster, only.as_ref());
+        let applications = last.note(&list, only, &self.keys);
         self.pause = self.pause.max(PAUSE_PER_ASSIGNMENT * list.len() as u32);
         let delete_volumes = base.volumes().volumes_to_delete(cluster);
         let delete_copies = data::copies_to_delete(base, cluster);
         let retirements = copies::retirements(base, cluster);
         let nodes = base.clusters().node_orders(cluster);
         let published = control_state::publish::project(base, cluster);
-        let hash = Some(self.keys.hash_one((
+        let rest = (
             &published,
-            &list,
             &nodes,
             &delete_volumes,
             &delete_copies,
             &retirements,
-        )));
-        if let Some(last) = &mut self.orders
-            && knows
-            && last.hash == hash
-        {
-            last.index = base.meta().index();
+        );
+        let hash = self.keys.hash_one(rest);
+        if last.hash.replace(hash) == Some(hash) && knows && applications.is_empty() {
             return None;
         }
         self.revoked_print.clone_from(&revoked.print);
-        self.orders = Some(SentAssignments {
-            index: base.meta().index(),
-            hash,
-        });
-        Some(Assignments {
+        list.retain(|it| !is_patch || applications.contains(it.id.application()));
+        let assignments = Assignments {
             revision: state(base),
             list,
             revoked: revoked.revoked.clone(),
@@ -321,6 +348,13 @@ impl SentState {
             retirements,
             nodes,
             published,
+        };
+        Some(match is_patch {
+            true => ToAgent::Reordered(AssignmentPatch {
+                applications,
+                assignments,
+            }),
+            false => ToAgent::Assignments(assignments),
         })
     }
 
@@ -526,6 +560,35 @@ spec:
         };
         let patched = ToAgent::Tables(patch.apply(|node| known.get(node)));
         assert_eq!([patched], *news(&base, &edge(), &mut whole));
+    }
+
+    #[test]
+    fn a_patch_gives_the_orders_that_would_have_been_sent_and_has_only_its_application() {
+        let (mut base, mut sent) = (base(), SentState::default());
+        sent.takes_patches = true;
+        report(&mut base, &["n1"], 100);
+        run_shop(&mut base, &["n1"]);
+        let Some(ToAgent::Assignments(mut known)) = news(&base, &edge(), &mut sent).pop() else {
+            panic!("a stream's first orders are whole");
+        };
+        let goal =
+            "{ apiVersion: weft.dev/v1alpha1, kind: MeshApplication, metadata: { name: bar },
+            spec: { services: [{ name: tap, image: tap }] } }";
+        let goal = control_model::goal::parse(goal).unwrap().remove(0);
+        let application = "default/bar".parse().unwrap();
+        for command in [Command::Apply(goal.into()), Command::Delete { application }] {
+            apply(&mut base, command);
+            let now_ms = base.meta().log_time_ms();
+            for command in control_planner::plan::plan(&base, &Inputs::default(), now_ms) {
+                apply(&mut base, command);
+            }
+            let Some(ToAgent::Reordered(patch)) = news(&base, &edge(), &mut sent).pop() else {
+                panic!("later orders are patches");
+            };
+            assert_eq!(patch.assignments.list.len(), 1);
+            known = patch.apply(known.list);
+            assert_eq!(known.list, assignment::project(&base, &edge()));
+        }
     }
 
     #[test]

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use control_api::stream::ToAgent;
 use control_model::{
+    assignment::Assignment,
     facts::ClusterFacts,
     fake_cluster::{Cluster, Node, Schedule},
     goal::{self, Tier},
@@ -34,6 +35,7 @@ const NOW_MS: u64 = 1_000;
 struct Agent {
     cluster: Cluster,
     tables: BTreeMap<String, Table>,
+    orders: Vec<Assignment>,
     sent: SentState,
     records: (u64, records::Stamps),
 }
@@ -112,6 +114,7 @@ impl Mesh {
                 &Node::default(),
             ),
             tables: BTreeMap::new(),
+            orders: Vec::new(),
             sent: SentState::default(),
             records: Default::default(),
         };
@@ -165,12 +168,14 @@ impl Mesh {
             match message {
                 ToAgent::Tables(tables) => agent.tables.extend(tables.clone()),
                 ToAgent::Patch(it) => agent.tables.extend(it.apply(|node| agent.tables.get(node))),
-                ToAgent::Assignments(it) => {
-                    (agent.cluster).follow(&it.list, |_, _, _| Schedule::On("n".to_owned()));
+                ToAgent::Assignments(it) => agent.orders.clone_from(&it.list),
+                ToAgent::Reordered(it) => {
+                    agent.orders = it.clone().apply(std::mem::take(&mut agent.orders)).list;
                 }
                 other => panic!("{other:?}"),
             }
         }
+        (agent.cluster).follow(&agent.orders, |_, _, _| Schedule::On("n".to_owned()));
         (agent.tables.iter()).for_each(|(node, table)| agent.cluster.node(node).apply(table));
         !messages.is_empty() && !self.replica.read(|base| base.clusters().is_lost(name))
     }

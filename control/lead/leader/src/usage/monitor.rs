@@ -26,7 +26,7 @@ use crate::{
 /// The interval while no cluster reports usage, when only the ledger has work.
 const IDLE_INTERVAL: Duration = Duration::from_secs(20);
 /// The slots that are copied under one hold of the replica's lock.
-const SLOTS_AT_ONCE: usize = 8_192;
+const SLOTS_AT_ONCE: usize = 2_048;
 
 #[derive(Debug)]
 struct Monitor {

@@ -356,6 +356,19 @@ impl KnowledgeBase {
             || dirt.is_some_and(|dirt| dirt.orders > seen)
     }
 
+    /// The applications whose assignments in `cluster` may have changed after entry `seen`; `None` stands for all.
+    #[must_use]
+    pub fn reordered(&self, cluster: &Name, seen: u64) -> Option<BTreeSet<String>> {
+        let dirt = self.lookup.dirt.get(cluster);
+        let all = self
+            .lookup
+            .everything
+            .max(dirt.map_or(0, |it| it.all_orders));
+        let newer = dirt.into_iter().flat_map(|it| &it.ordered);
+        let newer = newer.filter(|it| *it.1 > seen).map(|it| it.0.to_string());
+        (self.is_settled() && all <= seen).then(|| newer.collect())
+    }
+
     /// The nodes of `cluster` whose tables may have changed after entry `seen`.
     #[must_use]
     pub fn tables_changed(&self, cluster: &Name, seen: u64) -> DirtyTables {

@@ -257,9 +257,12 @@ fn an_epoch_that_was_never_issued_or_issued_twice_shows_lost_entries() {
         let (mut report, mut other) = (honest.clone(), honest.instances[0].clone());
         other.id = slot("default/lost/web#0").at(epoch);
         report.instances.push(other);
-        relearning::evidence_in_report(kb, &cluster, &report).map(|it| it.steps)
+        relearning::evidence_in_report(kb, &cluster, &report, &[]).map(|it| it.steps)
     };
-    assert_eq!(relearning::evidence_in_report(&kb, &cluster, &honest), None);
+    assert_eq!(
+        relearning::evidence_in_report(&kb, &cluster, &honest, &[]),
+        None
+    );
     let next = kb.meta().next_epoch();
     for (epoch, want) in [
         (epoch, Some(1)),

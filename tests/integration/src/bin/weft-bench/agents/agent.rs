@@ -277,8 +277,12 @@ impl EventHandler {
             }
             Event::Tabled(tables) => self.take_tables(tables),
             Event::Patched(patch) => {
-                let cluster = lock(&self.cluster);
-                let tables = patch.apply(|node| cluster.tables.get(node));
+                let mut cluster = lock(&self.cluster);
+                let known = patch
+                    .nodes
+                    .iter()
+                    .filter_map(|it| cluster.tables.remove_entry(it));
+                let tables = known.map(|it| (it.0, patch.applied_to(it.1))).collect();
                 drop(cluster);
                 self.take_tables(tables)
             }

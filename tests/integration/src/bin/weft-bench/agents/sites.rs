@@ -31,8 +31,13 @@ pub(crate) const FEW: &str = "10 sites";
 pub(crate) const SOME: &str = "100 sites";
 pub(crate) const MANY: &str = "1000 sites";
 pub(crate) const MOST: &str = "10000 sites";
-pub(super) const SIZES: [(usize, &str); 4] =
-    [(10, FEW), (100, SOME), (1_000, MANY), (10_000, MOST)];
+pub(super) const SIZES: [(usize, &str); 5] = [
+    (10, FEW),
+    (100, SOME),
+    (1_000, MANY),
+    (4_000, "4000 sites"),
+    (10_000, MOST),
+];
 /// The largest IPv4 range has blocks for about 8,000 nodes.
 const MAX_WITH_IPV4: usize = 8_000;
 
