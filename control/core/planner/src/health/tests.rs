@@ -195,9 +195,8 @@ fn a_pod_whose_port_is_probed_is_on_trial_only_after_a_crash() {
         let mut mesh = Mesh::of(fields);
         assert_eq!(mesh.verdict().0, Code::OnTrial);
         let cluster = mesh.world.live(&slot(SLOT)).1.cluster.clone();
-        let mut raw = mesh.world.kb.raw();
+        let raw = mesh.world.kb.raw();
         raw.clusters.get_mut(&cluster).unwrap().kind = Some(ClusterKind::Kubernetes);
-        drop(raw);
         mesh
     };
     let udp = on_kubernetes("ports: [{ port: 53, protocol: UDP }]");

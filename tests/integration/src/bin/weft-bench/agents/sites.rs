@@ -118,8 +118,7 @@ impl Sites {
         let api = format!("services: [{}]", service("api", &constraint));
         apply(&connection, document("central", &api)).await?;
         self.apply_fleet(1, figures).await?;
-        let wanted = self.sites().len() * SERVICES + 1;
-        self.await_ready(wanted, || true).await?;
+        self.await_ready(0, || true).await?;
         self.pool.changes.rest(5 * QUIET, TIMEOUT).await
     }
 
@@ -174,8 +173,9 @@ impl Sites {
         Ok(())
     }
 
-    /// Waits until `holds`, and the leads count so many services as ready.
-    async fn await_ready(&self, wanted: usize, holds: impl Fn() -> bool) -> Result<()> {
+    /// Waits until `holds`, and the leads count so many sites as offline and all services as ready, as those were last.
+    async fn await_ready(&self, offline: usize, holds: impl Fn() -> bool) -> Result<()> {
+        let wanted = ((self.sites().len() * SERVICES + 1) as u64, offline as u64);
         let (started, mut ready) = (Instant::now(), None);
         for turn in 0.. {
             if holds() {
@@ -183,19 +183,21 @@ impl Sites {
                     .leads
                     .get(turn % self.leads.endpoints().len(), "/v1/overview")
                     .await;
-                ready = overview.ok().and_then(|it| it["ready"].as_u64());
-                if ready == Some(wanted as u64) {
+                ready = overview
+                    .ok()
+                    .and_then(|it| it["ready"].as_u64().zip(it["tiers"][2]["offline"].as_u64()));
+                if ready == Some(wanted) {
                     break;
                 }
             }
             ensure!(
                 started.elapsed() < TIMEOUT,
-                "{ready:?} services are ready after {TIMEOUT:?}, not {wanted}"
+                "ready services and offline sites are {ready:?} after {TIMEOUT:?}, not {wanted:?}"
             );
             sleep(4 * LOOK).await;
         }
         eprintln!(
-            "{}: {wanted} services are ready after {:.0?}",
+            "{}: all services are ready and {offline} sites offline after {:.0?}",
             self.case,
             started.elapsed()
         );
@@ -269,7 +271,7 @@ impl Sites {
         let before = (self.sessions(), starts(&self.pool));
         while self.pool.changes.news.try_recv().is_ok() {}
         switch(&self.pool, false);
-        self.await_ready((first_offline - CLOUDS) * SERVICES + 1, || true)
+        self.await_ready(CLOUDS + count - first_offline, || true)
             .await?;
         sleep(5 * QUIET).await;
         let news = std::iter::from_fn(|| self.pool.changes.news.try_recv().ok());
@@ -297,7 +299,7 @@ impl Sites {
             let mut backends = services.flat_map(|it| &it.backends);
             site.welcomes().up_since.is_some() && backends.any(|it| Some(it.addr6) == address)
         };
-        self.await_ready(count * SERVICES + 1, || self.sites().iter().all(is_current))
+        self.await_ready(0, || self.sites().iter().all(is_current))
             .await?;
         let current = returned.elapsed();
         // A new leader gives every cluster a whole lease.
