@@ -199,9 +199,9 @@ fn a_pod_whose_port_is_probed_is_on_trial_only_after_a_crash() {
         raw.clusters.get_mut(&cluster).unwrap().kind = Some(ClusterKind::Kubernetes);
         mesh
     };
-    let udp = on_kubernetes("ports: [{ port: 53, protocol: UDP }]");
+    let udp = on_kubernetes("ports: [{ name: p, port: 53, protocol: UDP }]");
     assert_eq!(udp.verdict().0, Code::OnTrial);
-    let mut tcp = on_kubernetes("ports: [{ port: 80 }]");
+    let mut tcp = on_kubernetes("ports: [{ name: p, port: 80 }]");
     assert_eq!((tcp.verdict().0, tcp.trial()), (Code::Healthy, None));
     tcp.crash(0);
     assert!(tcp.trial().is_some());

@@ -76,7 +76,7 @@ fn register(number: usize) -> Command {
 fn goal(name: &str, spec: &str, service: &str) -> Command {
     let text = format!(
         "apiVersion: weft.dev/v1alpha1\nkind: MeshApplication\nmetadata: {{ name: {name} }}\nspec: {{ {spec}
-  services: [{{ name: a, command: [a], {service} }}, {{ name: b, command: [b], ports: [{{ port: 80 }}], {service} }}],
+  services: [{{ name: a, command: [a], {service} }}, {{ name: b, command: [b], ports: [{{ name: p, port: 80 }}], {service} }}],
   links: [{{ from: a, to: b }}] }}"
     );
     Command::Apply(goal::parse(&text).unwrap().remove(0).into())
