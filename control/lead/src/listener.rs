@@ -86,7 +86,7 @@ const BUSY_LAG: Duration = Duration::from_millis(15);
 const MAX_ACCEPT_PAUSE: Duration = Duration::from_millis(250);
 
 /// Connection limit of the main listener: the agents of a full mesh, with headroom.
-pub(crate) const CONNECTIONS: usize = 12_288;
+pub(crate) const CONNECTIONS: usize = 6_144;
 /// Connection limit of the token listener. It is low because its clients start unauthenticated.
 pub(crate) const CONNECTIONS_BY_TOKEN: usize = 256;
 

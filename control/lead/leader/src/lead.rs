@@ -1,10 +1,12 @@
 //! The state of one member of the group.
 
 use std::{
+    collections::BTreeMap,
     fmt,
     sync::{Arc, Mutex, OnceLock, PoisonError, atomic::AtomicBool},
 };
 
+use control_model::name::Name;
 use control_raft::{
     CheckpointLog, Clock, DiskReserve, Election, Group, Member, Network, Pace, Proposer, Replica,
     Server, WorkerPool,
@@ -47,7 +49,7 @@ pub struct Lead {
     pub(crate) introduced: Vec<Member>,
     pub group: Group,
     pub replica: Arc<Replica>,
-    pub(crate) wakeups: crate::wakeups::Wakeups,
+    pub(crate) wakeups: Mutex<BTreeMap<Name, watch::Sender<()>>>,
     pub(crate) proposer: Proposer,
     pub(crate) network: Network,
     pub(crate) leader_client: LeaderClient,

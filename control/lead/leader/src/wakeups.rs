@@ -2,7 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Mutex},
+    sync::Arc,
     time::Duration,
 };
 
@@ -11,18 +11,15 @@ use control_state::base::KnowledgeBase;
 use tokio::{sync::watch, time::sleep};
 use weft_identity::{Identity, Role};
 
-use crate::{Lead, usage_state::lock};
+use crate::{lead::Lead, usage_state::lock};
 
 /// Changes within this time wake a task once.
 const COALESCE: Duration = Duration::from_millis(20);
 
-#[derive(Debug, Default)]
-pub(crate) struct Wakeups(Mutex<BTreeMap<Name, watch::Sender<()>>>);
-
 impl Lead {
     /// Signals the changes of a cluster's state, tables, assignments, records and revocations, and those of the leads' mode.
     pub fn changes_for(&self, cluster: &Name) -> watch::Receiver<()> {
-        let mut all = lock(&self.wakeups.0);
+        let mut all = lock(&self.wakeups);
         all.entry(cluster.clone()).or_default().subscribe()
     }
 }
@@ -95,7 +92,7 @@ pub(crate) async fn run(lead: Arc<Lead>) {
         });
         let changed = changed.filter(|_| next.mode == seen.mode);
         let changed = changed.and_then(|it| Some((it, seen.revoked_in(&next)?)));
-        let mut all = lock(&lead.wakeups.0);
+        let mut all = lock(&lead.wakeups);
         match changed {
             Some((changed, revoked)) => {
                 let some = changed.union(&revoked).filter_map(|it| all.get(it));

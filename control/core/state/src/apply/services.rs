@@ -21,10 +21,8 @@ use crate::{
     volumes::Volumes,
 };
 
-/// The services of the largest benchmark, and a tenth more.
-pub const MAX_SERVICES: usize = 110_000;
-/// The limit before [`Feature::LargeMeshes`].
-const FORMER_MAX_SERVICES: usize = 50_000;
+/// The services of the largest benchmark, and a quarter more.
+pub const MAX_SERVICES: usize = 50_000;
 
 pub(super) fn prune_project(applications: &mut Applications, volumes: &Volumes, app: &AppName) {
     if !applications.contains_key(app) && volumes.volumes_of_app(app).next().is_none() {
@@ -163,17 +161,13 @@ fn check_service_count(kb: &KnowledgeBase, spec: &Application) -> Result<(), Ref
 
 pub(super) fn check_room_for(kb: &KnowledgeBase, added: usize) -> Result<(), Refusal> {
     let present = kb.applications.services().len();
-    let most = match kb.meta.supports(Feature::LargeMeshes) {
-        true => MAX_SERVICES,
-        false => FORMER_MAX_SERVICES,
-    };
-    if added == 0 || present + added <= most || !kb.meta.supports(Feature::Anchors) {
+    if added == 0 || present + added <= MAX_SERVICES || !kb.meta.supports(Feature::Anchors) {
         return Ok(());
     }
     Err(Refusal::Invalid {
         path: "spec.services".to_owned(),
         problem: format!(
-            "adds {added} services to the mesh's {present}, and a mesh holds {most}: delete applications that are no longer needed, or start a second mesh"
+            "adds {added} services to the mesh's {present}, and a mesh holds {MAX_SERVICES}: delete applications that are no longer needed, or start a second mesh"
         ),
     })
 }

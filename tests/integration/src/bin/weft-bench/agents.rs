@@ -111,7 +111,7 @@ pub(crate) struct Agents {
     #[arg(long, value_name = "DIR", default_value = ".")]
     data: PathBuf,
     /// The meshes of small sites to measure; 0 measures none.
-    #[arg(long, value_delimiter = ',', default_value = "10,100,1000,10000", value_parser = ["0", "10", "100", "1000", "4000", "10000"])]
+    #[arg(long, value_delimiter = ',', default_value = "10,100,1000,4000", value_parser = ["0", "10", "100", "1000", "4000"])]
     sites: Vec<String>,
     /// A command to run in each of those while half of the sites are offline. It gets `WEFT_LEAD` and `WEFT_CREDENTIALS`.
     #[arg(last = true)]

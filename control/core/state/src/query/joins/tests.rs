@@ -250,7 +250,11 @@ fn a_bad_string_is_refused_with_its_field() {
     let mut kb = with_string(1);
     assert_eq!(create(&mut kb, join_string(1)), Ok(Applied::Unchanged));
     assert_refused(create(&mut kb, join_string(0)), "uses: 0 is out of range");
-    assert_refused(create(&mut kb, join_string(2_001)), "use 1 to 2000");
+    let most = crate::clusters::MAX_CLUSTERS as u32;
+    assert_refused(
+        create(&mut kb, join_string(most + 1)),
+        &format!("use 1 to {most}"),
+    );
     let (mut twin, mut other, mut bad) = (join_string(1), join_string(1), join_string(1));
     (twin.name, other.hash, bad.facts.region) = (name("twin"), hash(7), Some(String::new()));
     assert_refused(

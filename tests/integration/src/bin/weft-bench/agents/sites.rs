@@ -30,16 +30,8 @@ use crate::{
 pub(crate) const FEW: &str = "10 sites";
 pub(crate) const SOME: &str = "100 sites";
 pub(crate) const MANY: &str = "1000 sites";
-pub(crate) const MOST: &str = "10000 sites";
-pub(super) const SIZES: [(usize, &str); 5] = [
-    (10, FEW),
-    (100, SOME),
-    (1_000, MANY),
-    (4_000, "4000 sites"),
-    (10_000, MOST),
-];
-/// The largest IPv4 range has blocks for about 8,000 nodes.
-const MAX_WITH_IPV4: usize = 8_000;
+pub(crate) const MOST: &str = "4000 sites";
+pub(super) const SIZES: [(usize, &str); 4] = [(10, FEW), (100, SOME), (1_000, MANY), (4_000, MOST)];
 
 /// The most of any site: its peers, the bytes of its table as JSON, and the bytes of its stream while it is idle.
 pub(crate) const PEERS: &str = "site_peers";
@@ -90,8 +82,7 @@ impl Sites {
         command: &[OsString],
         figures: &mut Figures,
     ) -> Result<()> {
-        let options = Vec::from_iter((count > MAX_WITH_IPV4).then_some("--no-ipv4"));
-        let leads = Leads::start(binaries, data, &options, LeadHosts::here()?).await?;
+        let leads = Leads::start(binaries, data, &[], LeadHosts::here()?).await?;
         let pool = AgentPool::start((CLOUDS + count, 1), Profile::Sites, &leads).await?;
         let mut mesh = Self { case, leads, pool };
         let started = Instant::now();
