@@ -1,5 +1,4 @@
 use control_model::{
-    host::ClusterKind,
     report::{InstanceReport, Phase, Report},
     usage::{InstanceStats, LastExit},
 };
@@ -194,9 +193,10 @@ fn a_pod_whose_port_is_probed_is_on_trial_only_after_a_crash() {
     let on_kubernetes = |fields| {
         let mut mesh = Mesh::of(fields);
         assert_eq!(mesh.verdict().0, Code::OnTrial);
-        let cluster = mesh.world.live(&slot(SLOT)).1.cluster.clone();
-        let raw = mesh.world.kb.raw();
-        raw.clusters.get_mut(&cluster).unwrap().kind = Some(ClusterKind::Kubernetes);
+        let live = mesh.world.live(&slot(SLOT)).1;
+        let node = format!("{}/{}", live.cluster, live.node);
+        mesh.world.host(&node).knows_options = true;
+        mesh.world.report();
         mesh
     };
     let udp = on_kubernetes("ports: [{ name: p, port: 53, protocol: UDP }]");
