@@ -1,6 +1,6 @@
 //! The applications that the planner must look at, so that a pass does not read those at rest.
 //!
-//! An application leaves the agenda once its [cached result](PlanCache) holds, and returns when that may have ended.
+//! An application leaves the agenda once its cached result holds, and returns when that may have ended.
 
 use std::{
     cmp::Reverse,
