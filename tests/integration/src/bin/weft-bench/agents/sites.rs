@@ -281,6 +281,8 @@ impl Sites {
         self.pool.agents[0].change(API, 0, changed)?;
         let address = changed.borrow().as_ref().map(|it| it.addr6);
         let leader = self.leads.leader().await?;
+        let mut survivors = self.leads.group.pids();
+        survivors.remove(leader);
         switch(&self.pool, true);
         self.leads.group.kill(leader);
         let returned = Instant::now();
@@ -297,15 +299,13 @@ impl Sites {
         sleep(10 * QUIET).await;
         let stayed = self.pool.agents[..first_offline].iter();
         let gap = stayed.map(|it| it.welcomes().longest_gap).max();
-        let leader = self
-            .leads
-            .group
-            .pids()
-            .into_iter()
-            .map(|it| memory(it, "VmHWM").unwrap_or(0.0));
+        let mut peak = 0.0_f64;
+        for pid in survivors {
+            peak = peak.max(memory(pid, "VmHWM")?);
+        }
         for (metric, unit, value) in [
             (RENEWAL_GAP, "s", gap.unwrap_or_default().as_secs_f64()),
-            (OUTAGE_PEAK, "MiB", leader.fold(0.0, f64::max)),
+            (OUTAGE_PEAK, "MiB", peak),
             (DISTURBED, "", disturbed as f64),
             (
                 LOST_LEASES,
