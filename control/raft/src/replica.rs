@@ -17,7 +17,7 @@ use crate::log_time::LogTime;
 /// Log time jumps to the wall clock only if that is ahead by more than this, which exceeds an entry's time to reach the
 /// disks.
 const APART_MS: u64 = 100;
-/// Whoever holds the lock this long is logged: a waiting writer stops all other readers, and with them the async threads.
+/// A hold of the lock this long is logged: a waiting writer stops all other readers, and with them the async threads.
 const LONG_HOLD: Duration = Duration::from_millis(30);
 
 /// Runs `work`, for which the caller holds the lock.
