@@ -44,7 +44,7 @@ pub(crate) struct BenchArgs {
     /// Number of agents that `agents` simulates; 250 by default.
     #[arg(long)]
     agents: Option<u32>,
-    /// The one mesh of small sites that `agents` measures: 10, 100, 1000, 4000, or 0 for none. By default all four.
+    /// The one mesh of small sites that `agents` measures: 10, 100, 1000, 10000, or 0 for none. By default all four.
     #[arg(long)]
     sites: Option<u32>,
     /// Nodes per agent; 40 by default.
@@ -78,7 +78,7 @@ pub(crate) enum Bench {
     Table,
     /// Changes acknowledged by three leads against a three-member etcd and older leads, and what a lost leader costs.
     Control,
-    /// 250 agents with 40 nodes and 1,000 endpoints each on three leads: one endpoint's change, memory, a restart. Then 10 to 4,000 sites of one node.
+    /// 250 agents with 40 nodes and 1,000 endpoints each on three leads: one endpoint's change, memory, a restart. Then 10 to 10,000 sites of one node.
     Agents,
     /// Time to rebind the instances of clusters that go silent.
     Loss,

@@ -2,6 +2,7 @@
 
 use std::{path::PathBuf, sync::Arc};
 
+use control_api::line::AGENT_ALPN;
 use control_api::worker::StandbySettings;
 use netmanager_api::{beat, conditions::Conditions, dial::AddressBook};
 use tokio::{
@@ -117,7 +118,9 @@ impl Agent {
         let server = server.map_err(AgentError::Credentials)?;
         let client = self
             .credentials
-            .client(&[b"h2"], |role| matches!(role, Role::Lead { .. }))
+            .client(&[b"h2", AGENT_ALPN], |role| {
+                matches!(role, Role::Lead { .. })
+            })
             .map_err(AgentError::Credentials)?;
         let now = now();
         let owner = identity.to_string();

@@ -65,6 +65,9 @@ const SHORTEST_PAUSE: Duration = Duration::from_millis(100);
 /// The longest pause of an agent that was never welcomed; for one that was see [`longest_pause`].
 const LONGEST_PAUSE: Duration = Duration::from_secs(5);
 
+/// The longest pause in the largest mesh.
+const MAX_CROWD_PAUSE: Duration = Duration::from_secs(15);
+
 /// The engine's latest state for the leads.
 #[derive(Clone, Debug, Default)]
 pub struct Outbox {
@@ -207,7 +210,9 @@ impl LeadClient {
             let mut wait = Duration::ZERO;
             if let Some(followed) = followed {
                 (pause, failures) = (SHORTEST_PAUSE, 0);
-                longest = longest_pause(followed.welcome.lease());
+                // The many agents of a large mesh dial less often, and the leads wait longer for them.
+                let (lease, spread) = (followed.welcome.lease(), followed.welcome.spread());
+                longest = longest_pause(lease).max((spread / 4).min(MAX_CROWD_PAUSE));
                 wait = part_of(followed.spread(now()), random());
                 if self.events.send(Event::Parted).await.is_err() {
                     return;

@@ -13,6 +13,9 @@ use tokio::net::TcpStream;
 /// Unsent bytes that the kernel holds: a ping or a heartbeat cannot overtake them.
 const UNSENT: u32 = 32 << 10;
 
+/// An agent offers this beside `h2`, so that a busy lead can make agents wait, and nobody else. It is never selected.
+pub const AGENT_ALPN: &[u8] = b"weft-agent";
+
 /// The ping timeout on a connection that may be saturated.
 pub const BUSY_PING: Duration = Duration::from_secs(30);
 

@@ -260,7 +260,7 @@ pub struct Welcome {
     pub session: u64,
     /// The time that the leader waits for a renewal.
     pub lease_ms: u64,
-    /// Agents spread their reconnects over this time when the lead fails.
+    /// Agents spread their reconnects over this time when the lead fails, as far as their lease allows.
     #[serde(default)]
     pub spread_ms: u64,
     #[serde(flatten)]

@@ -75,8 +75,8 @@ mod tests {
             (575, None),
             (576, Some(64)),
             (1_024, Some(512)),
-            (6_656, Some(6_144)),
-            (u64::MAX, Some(6_144)),
+            (12_800, Some(12_288)),
+            (u64::MAX, Some(12_288)),
         ] {
             assert_eq!(room(limit, 0).map(|it| it.main), want, "{limit}");
         }
@@ -87,8 +87,8 @@ mod tests {
         for (limit, main, relay) in [
             (576, 64, 0),
             (1_024, 400, 112),
-            (10_240, 6_144, 3_584),
-            (u64::MAX, 6_144, 16_384),
+            (20_000, 12_288, 7_200),
+            (u64::MAX, 12_288, 16_384),
         ] {
             assert_eq!(room(limit, 16_384), Some(ConnectionLimits { main, relay }));
         }

@@ -46,7 +46,7 @@ use weft_lead_access::{
 };
 pub use weft_lead_authority as authority;
 use weft_lead_authority::MeshFile;
-use weft_lead_leader::founders;
+use weft_lead_leader::{founders, lifecycle::until};
 pub use weft_lead_leader::{join::Join, lifecycle::Settings};
 use weft_relay::{Relay, RelayThread};
 
@@ -256,7 +256,10 @@ pub async fn serve(options: Options, listeners: Listeners, stop: Stop) -> Result
         connections: connections.main,
         strangers: limits::STRANGERS,
         limits: limits.clone(),
+        admission: Arc::default(),
     };
+    let reporting = acceptor.admission.clone().report(running.lead.clone());
+    running.tasks.spawn(until(shutdown.clone(), reporting));
     running.tasks.spawn(acceptor.serve(shutdown.clone()));
     if let Some(listener) = listeners.tokens {
         let acceptor = Listener {
@@ -275,6 +278,7 @@ pub async fn serve(options: Options, listeners: Listeners, stop: Stop) -> Result
             connections: listener::CONNECTIONS_BY_TOKEN,
             strangers: limits::STRANGERS_BY_TOKEN,
             limits,
+            admission: Arc::default(),
         };
         running.tasks.spawn(acceptor.serve(shutdown));
     }

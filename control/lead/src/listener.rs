@@ -12,6 +12,7 @@
 //!
 //! Every request is checked against the connection's certificate. A connection closes when that expires or is revoked.
 
+pub(crate) mod admission;
 pub(crate) mod joins;
 mod refusals;
 mod renewals;
@@ -52,7 +53,7 @@ use tokio::{
     io::{AsyncRead, AsyncWrite},
     net::{TcpListener, TcpStream},
     sync::{OwnedSemaphorePermit, Semaphore},
-    time::{Instant, sleep_until, timeout},
+    time::timeout,
 };
 use tokio_rustls::{LazyConfigAcceptor, server::TlsStream};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
@@ -70,7 +71,11 @@ use weft_lead_access::{
 use weft_lead_leader::{Lead, metrics::Area};
 use weft_relay::RelayThread;
 
-use self::{joins::JoinListener, server_names::ServerNames};
+use self::{
+    admission::{Admission, MANY_CONNECTIONS},
+    joins::JoinListener,
+    server_names::ServerNames,
+};
 
 /// Maximum concurrent requests per connection.
 const STREAMS: u32 = 256;
@@ -79,14 +84,8 @@ const PROBE: Duration = Duration::from_secs(5);
 /// Back-off after a failed accept.
 const EXHAUSTED: Duration = Duration::from_millis(100);
 
-/// With more connections, a lead [makes way](make_way) after every few new ones.
-const MANY_CONNECTIONS: usize = 256;
-const ACCEPTED_AT_ONCE: u64 = 4;
-const BUSY_LAG: Duration = Duration::from_millis(15);
-const MAX_ACCEPT_PAUSE: Duration = Duration::from_millis(250);
-
 /// Connection limit of the main listener: the agents of a full mesh, with headroom.
-pub(crate) const CONNECTIONS: usize = 6_144;
+pub(crate) const CONNECTIONS: usize = 12_288;
 /// Connection limit of the token listener. It is low because its clients start unauthenticated.
 pub(crate) const CONNECTIONS_BY_TOKEN: usize = 256;
 
@@ -108,6 +107,7 @@ pub(crate) struct Listener {
     /// Maximum connections without a certificate per address.
     pub(crate) strangers: u32,
     pub(crate) limits: Arc<Limits>,
+    pub(crate) admission: Arc<Admission>,
 }
 
 /// The relay on the same port.
@@ -197,12 +197,11 @@ impl Listener {
             relay: self.relay,
             strangers: KeyedSemaphore::new(self.strangers),
             limits: self.limits,
+            admission: self.admission,
+            tasks: tasks.clone(),
         });
         let room = Arc::new(Semaphore::new(self.connections));
-        for turn in 0_u64.. {
-            if turn.is_multiple_of(ACCEPTED_AT_ONCE) && tasks.len() > MANY_CONNECTIONS {
-                make_way().await;
-            }
+        loop {
             let accepted = tokio::select! {
                 accepted = accept(&self.listener, &room) => accepted,
                 () = shutdown.cancelled() => break,
@@ -239,19 +238,6 @@ impl Listener {
     }
 }
 
-/// Waits while the lead is busy, as a late timer shows. Otherwise the handshakes of returning sites would delay Raft
-/// and the other sites' renewals, which would then reconnect too.
-async fn make_way() {
-    let started = Instant::now();
-    while started.elapsed() < MAX_ACCEPT_PAUSE {
-        let due = Instant::now() + Duration::from_millis(1);
-        sleep_until(due).await;
-        if due.elapsed() < BUSY_LAG {
-            return;
-        }
-    }
-}
-
 /// The next connection, once there is room for it.
 async fn accept(
     listener: &TcpListener,
@@ -281,6 +267,9 @@ struct ListenerState {
     relay: Option<LeadRelay>,
     strangers: Arc<KeyedSemaphore<IpAddr>>,
     limits: Arc<Limits>,
+    admission: Arc<Admission>,
+    /// One for each connection.
+    tasks: TaskTracker,
 }
 
 impl ListenerState {
@@ -361,7 +350,7 @@ impl ListenerState {
     }
 
     /// Runs the handshake. Also returns the join service if the client selected it. `None` if the relay took the
-    /// connection.
+    /// connection, or an agent is turned away.
     async fn accept(
         &self,
         tcp: TcpStream,
@@ -374,6 +363,13 @@ impl ListenerState {
         {
             let leads = lead.members().len().max(1) as u32;
             return thread.take(start, peer, leads).map(|()| None);
+        }
+        if self.tasks.len() > MANY_CONNECTIONS
+            && admission::is_agent(&start.client_hello())
+            && !self.admission.admit().await
+        {
+            tracing::debug!(%peer, "an agent's connection is refused: the lead is busy");
+            return Ok(None);
         }
         let joins = self
             .joins

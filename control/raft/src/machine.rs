@@ -128,26 +128,26 @@ impl Machine {
         &self.membership
     }
 
-    pub(crate) fn apply_one(&mut self, entry: Entry) -> Vec<Outcome> {
-        let index = entry.log_id.index;
-        let outcomes = self.carry_out(entry);
-        if self.checks.is_at(index) {
-            // Free the old copy before making the new one.
-            self.passed = None;
-            self.passed = Some(self.now());
-        }
-        outcomes
+    /// Copies the state. That takes long in a large mesh, and so does freeing the old copy.
+    async fn pass_checkpoint(&mut self) -> std::result::Result<(), DiskError> {
+        let (old, replica) = (self.passed.take(), self.replica.clone());
+        let copied = self.store.disk.beside(move || {
+            drop(old);
+            Ok(replica.read_long(Clone::clone))
+        });
+        self.passed = Some(self.copy(copied.await?));
+        Ok(())
     }
 
-    fn now(&self) -> StateCopy {
+    fn copy(&self, base: KnowledgeBase) -> StateCopy {
         StateCopy {
-            base: self.replica.read(Clone::clone),
+            base,
             last: self.applied,
             membership: self.membership.clone(),
         }
     }
 
-    fn carry_out(&mut self, entry: Entry) -> Vec<Outcome> {
+    pub(crate) fn apply_one(&mut self, entry: Entry) -> Vec<Outcome> {
         self.applied = Some(entry.log_id);
         match entry.payload {
             EntryPayload::Blank => Vec::new(),
@@ -224,10 +224,16 @@ impl RaftStateMachine<Types> for Machine {
         I: IntoIterator<Item = Entry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
-        let outcomes = entries
-            .into_iter()
-            .map(|entry| self.apply_one(entry))
-            .collect();
+        let mut outcomes = Vec::new();
+        for entry in entries {
+            let id = entry.log_id;
+            self.replica.await_long_reads().await;
+            outcomes.push(self.apply_one(entry));
+            if self.checks.is_at(id.index) {
+                let passed = self.pass_checkpoint().await;
+                passed.map_err(|error| StorageIOError::apply(id, &error))?;
+            }
+        }
         self.replica.advance(self.applied.map_or(0, |id| id.index));
         Ok(outcomes)
     }
@@ -238,7 +244,7 @@ impl RaftStateMachine<Types> for Machine {
             base,
             last,
             membership,
-        } = passed.unwrap_or_else(|| self.now());
+        } = passed.unwrap_or_else(|| self.copy(self.replica.read(Clone::clone)));
         SnapshotBuilder {
             store: self.store.clone(),
             checks: self.checks.clone(),

@@ -20,6 +20,18 @@ const APART_MS: u64 = 100;
 /// A hold of the lock this long is logged: a waiting writer stops all other readers, and with them the async threads.
 const LONG_HOLD: Duration = Duration::from_millis(30);
 
+/// The writer lets [long reads](Replica::read_long) go first for at most this time.
+const MAX_WAIT_FOR_READS: Duration = Duration::from_secs(2);
+
+/// Counts a long read for as long as it lives.
+struct LongRead<'a>(&'a watch::Sender<usize>);
+
+impl Drop for LongRead<'_> {
+    fn drop(&mut self) {
+        self.0.send_modify(|count| *count -= 1);
+    }
+}
+
 /// Runs `work`, for which the caller holds the lock.
 #[track_caller]
 fn held<R>(work: impl FnOnce() -> R) -> R {
@@ -41,6 +53,7 @@ fn log_hold(by: &Location<'_>, took: Duration) {
 pub struct Replica {
     base: RwLock<KnowledgeBase>,
     applied: watch::Sender<u64>,
+    long_reads: watch::Sender<usize>,
     pub time: LogTime,
     observer: Box<dyn Fn(&KnowledgeBase) + Send + Sync>,
 }
@@ -63,6 +76,7 @@ impl Replica {
         Self {
             base: RwLock::default(),
             applied: watch::Sender::new(0),
+            long_reads: watch::Sender::new(0),
             time: LogTime::default(),
             observer: Box::new(observer),
         }
@@ -74,6 +88,20 @@ impl Replica {
         // Ignoring poison is safe because `apply` is total and readers change nothing.
         let base = self.base.read().unwrap_or_else(PoisonError::into_inner);
         held(|| read(&base))
+    }
+
+    /// Reads the whole mesh, on a worker thread. The writer waits for its end outside the lock, where it stops no other reader.
+    pub fn read_long<R>(&self, read: impl FnOnce(&KnowledgeBase) -> R) -> R {
+        self.long_reads.send_modify(|count| *count += 1);
+        let _counted = LongRead(&self.long_reads);
+        read(&self.base.read().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    pub(crate) async fn await_long_reads(&self) {
+        let mut count = self.long_reads.subscribe();
+        if *count.borrow() > 0 {
+            let _ = tokio::time::timeout(MAX_WAIT_FOR_READS, count.wait_for(|it| *it == 0)).await;
+        }
     }
 
     /// Changes the Knowledge Base. [`Replica::advance`] notifies the readers.

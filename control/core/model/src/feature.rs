@@ -123,7 +123,7 @@ features! {
     16 MigratedRestores "an older backup gets the migrations of a rise of the level",
     16 Renewals "a secret's new value, a pushed tag and `weft restart` start a revision of a fleet; a service that was broken before holds no wave; a move to the present cluster replaces nothing; a fleet counts its departures over time; `rollout.check`, pinned sites, and values in targets, in repositories and before a join; a fleet's `toNamespace`; a MeshApplication promotes and aborts",
     16 EphemeralStorage "`requests.ephemeralStorage`",
-    16 LargeMeshes "a mesh holds more than 2,000 clusters; followers forward heartbeats in batches",
+    16 LargeMeshes "a mesh holds 10,100 clusters and 110,000 services; followers forward heartbeats in batches",
 }
 
 #[cfg(test)]

@@ -48,7 +48,7 @@ mod tags;
 mod takeover;
 
 /// The most clusters that a mesh admits, counting those that are invited: the largest benchmark's sites, and their clouds.
-pub const MAX_CLUSTERS: usize = 4_100;
+pub const MAX_CLUSTERS: usize = 10_100;
 
 /// The limit on clusters at the mesh's feature level.
 pub(crate) fn max_clusters(meta: &Meta) -> usize {

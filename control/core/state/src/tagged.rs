@@ -47,6 +47,12 @@ impl<K: Clone + Ord, V: Tagged> TaggedMap<K, V> {
         (self.stale.as_ref()).map_or(self.map.len(), |it| known + it.len())
     }
 
+    /// The exact number of tags in a range, over all entries.
+    pub(crate) fn count_tags(&mut self, tags: impl RangeBounds<V::Tag>) -> usize {
+        self.retag();
+        self.keys.range(tags).map(|it| it.1.len()).sum()
+    }
+
     fn candidates<'a>(
         &'a self,
         known: Option<&'a BTreeSet<K>>,

@@ -19,7 +19,6 @@
 
 use std::{
     collections::BTreeSet,
-    convert::Infallible,
     hash::{BuildHasher, RandomState},
     sync::{Arc, atomic::Ordering},
     time::Duration,
@@ -45,6 +44,7 @@ use control_state::{
     outcome::Refusal,
     query::{fencing, relearning},
 };
+use futures::{FutureExt, StreamExt, stream::FuturesUnordered};
 use netmanager_api::conditions::{Conditions, REPEAT};
 use tokio::{
     sync::{mpsc, watch},
@@ -82,7 +82,7 @@ const QUEUE: usize = 16;
 const CHANGED: usize = 1_000;
 /// An agent that is sent nothing gets a newer resume point only this often. In a large mesh the log always moves.
 const RESUME_POINT_INTERVAL: Duration = Duration::from_secs(60);
-/// Target rate of agent reconnections per second after a lead fails, as far as the lease allows.
+/// Target rate of agent reconnections per second after a lead fails.
 const RETURNS: u64 = 200;
 /// Sessions are random numbers below 2^53, so that every JSON reader keeps them exact.
 const SESSION_BITS: u32 = 53;
@@ -216,19 +216,22 @@ async fn session(
         usage: watch::Sender::default(),
     };
     let exchange = conditions::Exchange::new(lead, cluster, session, heard.usage.subscribe());
-    tokio::select! {
-        never = repeat(lead, cluster, &heard, welcome.lease()) => match never {},
-        ended = noting => ended,
-        ended = keeping_records => ended,
-        ended = listen(lead, limits, cluster, inbound, &heard) => ended,
-        ended = exchange.run(newest_conditions, &outbound) => ended,
-        ended = report::keep(lead, limits, (cluster, session), newest_report, witness) => ended,
-        ended = facts::keep(lead, limits, (cluster, session), newest_facts) => ended,
-        ended = volumes::keep(lead, limits, (cluster, session), newest_volumes) => ended,
-        ended = declared::keep(lead, limits, (cluster, session), newest_declared, &outbound) => ended,
-        ended = renew(lead, (cluster, session), newest_alive, &outbound, &resume_point) => ended,
-        ended = push(clusters, (cluster, session), &outbound, sent, &reached) => ended,
-    }
+    let (id, outbound) = ((cluster, session), &outbound);
+    // A wake-up polls only the part that it is for.
+    let mut parts = FuturesUnordered::from_iter([
+        repeat(lead, cluster, &heard, welcome.lease()).boxed(),
+        noting.boxed(),
+        keeping_records.boxed(),
+        listen(lead, limits, cluster, inbound, &heard).boxed(),
+        exchange.run(newest_conditions, outbound).boxed(),
+        report::keep(lead, limits, id, newest_report, witness).boxed(),
+        facts::keep(lead, limits, id, newest_facts).boxed(),
+        volumes::keep(lead, limits, id, newest_volumes).boxed(),
+        declared::keep(lead, limits, id, newest_declared, outbound).boxed(),
+        renew(lead, id, newest_alive, outbound, &resume_point).boxed(),
+        push(clusters, id, outbound, sent, &reached).boxed(),
+    ]);
+    parts.next().await.unwrap_or(Ok(()))
 }
 
 async fn send(outbound: &Sender, message: ToAgent) -> Result<(), Status> {
@@ -333,7 +336,7 @@ async fn register(
     let welcome = Welcome {
         session,
         lease_ms,
-        spread_ms: spread_ms(clusters, lease_ms),
+        spread_ms: clusters as u64 * 1_000 / RETURNS,
         protocol: Protocol::OWN,
         goes_on: sent.reached().is_some(),
         // The cluster must go on by itself until then.
@@ -342,11 +345,6 @@ async fn register(
         relays: false,
     };
     Ok((welcome, sent))
-}
-
-/// The window over which agents spread their reconnections. The rest of the lease is left for the renewal.
-fn spread_ms(clusters: usize, lease_ms: u64) -> u64 {
-    (clusters as u64 * 1_000 / RETURNS).min(lease_ms / 2)
 }
 
 /// Records the expiry of the agent's certificate in the Knowledge Base.
@@ -415,7 +413,7 @@ async fn repeat(
     cluster: &Name,
     heard: &LatestMessages,
     lease: Duration,
-) -> Infallible {
+) -> Result<(), Status> {
     let (mut renewal, mut silence) = (None, Duration::ZERO);
     loop {
         tokio::time::sleep(REPEAT).await;
@@ -681,17 +679,4 @@ async fn look(
     });
     let looked = looked.await;
     looked.ok_or_else(|| Status::internal("failed to compute the nodes' tables"))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn agents_of_a_large_mesh_come_back_over_half_a_lease() {
-        assert_eq!(spread_ms(3, 10_000), 15);
-        assert_eq!(spread_ms(1_000, 10_000), 5_000);
-        assert_eq!(spread_ms(100_000, 10_000), 5_000);
-        assert_eq!(spread_ms(1_000, 3_000), 1_500);
-    }
 }

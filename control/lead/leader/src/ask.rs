@@ -118,6 +118,15 @@ impl Lead {
         })
     }
 
+    /// Tells the leader that this lead turns agents away.
+    pub async fn report_crowd(&self) {
+        if self.is_large()
+            && let Err(error) = self.ask(Ask::Crowded).await
+        {
+            tracing::debug!(%error, "failed to tell the leader that agents are waiting");
+        }
+    }
+
     pub fn mode(&self) -> Mode {
         self.replica.read(Mode::of)
     }
@@ -169,6 +178,10 @@ impl Lead {
             Ask::Many(asks) => {
                 let answers = asks.into_iter().map(|it| self.answer_routine(it));
                 Ok(Answer::Many(answers.collect()))
+            }
+            Ask::Crowded => {
+                self.leases().note_crowd(Instant::now());
+                Ok(Answer::Renewed)
             }
             Ask::Silence { cluster, session } => {
                 let term = self.group.see(|standing| standing.term());

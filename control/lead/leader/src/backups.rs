@@ -52,12 +52,11 @@ impl Lead {
 
     /// A backup of this lead's replica; `None` without a mesh. If the lead has a key, it is encrypted and has the secrets.
     pub async fn backup(&self) -> Option<String> {
-        let (base, secrets) = self
-            .replica
-            .read(|base| (base.sketch(), base.access().secrets().clone()));
-        let key = self.backup_keys().into_iter().next();
+        let (key, replica) = (self.backup_keys().into_iter().next(), self.replica.clone());
         // It takes long in a large mesh.
         let written = self.workers.work(move || {
+            let (base, secrets) =
+                replica.read_long(|it| (it.sketch(), it.access().secrets().clone()));
             let mut text = backup::write(&base)?;
             let Some(key) = key else {
                 return Some(text);

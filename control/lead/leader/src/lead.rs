@@ -1,7 +1,7 @@
 //! The state of one member of the group.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     fmt,
     sync::{Arc, Mutex, OnceLock, PoisonError, atomic::AtomicBool},
 };
@@ -20,6 +20,9 @@ use crate::{
     leader_client::LeaderClient, leases::Leases, rendezvous::Rendezvous, request::AskError,
     usage_state::UsageState,
 };
+
+/// The nodes whose candidates a cluster needs, and the signal of their changes.
+type PeersWakeup = (BTreeSet<u32>, watch::Sender<()>);
 
 /// Receives the new leader's name.
 pub(crate) type TransferWaiter = oneshot::Sender<Result<String, AskError>>;
@@ -65,6 +68,7 @@ pub struct Lead {
     pub(crate) leases: Mutex<Leases>,
     pub(crate) board: Mutex<MeshConditions>,
     pub(crate) rendezvous: watch::Sender<Rendezvous>,
+    pub(crate) rendezvous_wakeups: Mutex<BTreeMap<Name, PeersWakeup>>,
     /// The clusters' usage, and the measurements and ledger that come of it.
     pub(crate) usage: UsageState,
     pub counters: Arc<Counters>,

@@ -23,6 +23,8 @@ use tokio::time::Instant;
 const RECONNECT_TIME: Duration = Duration::from_secs(10);
 /// A new leader waits this much longer for each cluster. Thousands of agents may have to reconnect, and take their turns.
 const RECONNECT_TIME_PER_CLUSTER: Duration = Duration::from_millis(2);
+/// While busy leads turn agents away, a silent cluster is given up to this much more for each cluster.
+const CROWD_TIME_PER_CLUSTER: Duration = Duration::from_millis(10);
 /// The least time between two checks of all leases, and its upper bound.
 const CHECK_PAUSE_PER_CLUSTER: Duration = Duration::from_micros(100);
 const MAX_CHECK_PAUSE: Duration = Duration::from_millis(450);
@@ -34,6 +36,8 @@ pub struct Leases {
     checked: Option<Instant>,
     /// The end of the time in which this leader may lack the clusters' reports.
     informed_at: Option<Instant>,
+    /// When a lead last turned an agent away.
+    crowded_at: Option<Instant>,
     renewed: BTreeMap<(Name, u64), Instant>,
     allowances: BTreeMap<(Name, u64), Duration>,
 }
@@ -49,6 +53,11 @@ impl Leases {
         let session = (cluster, session);
         let allowance = self.allowances.get(&session).copied().unwrap_or_default();
         self.renewed.insert(session, now + allowance);
+    }
+
+    /// A lead has turned an agent away, which may be any of the silent ones.
+    pub(crate) fn note_crowd(&mut self, now: Instant) {
+        self.crowded_at = Some(now);
     }
 
     /// The time for which this lead has heard nothing of a session as the leader of `term`.
@@ -87,10 +96,12 @@ impl Leases {
     ) -> Vec<(Name, u64)> {
         let slept = self.checked.is_none_or(|last| now - last > lease / 2);
         let mut start = now;
+        // A few agents need no turns.
+        let crowd = ready.len().saturating_sub(SMALL_MESH) as u32;
+        let turns = RECONNECT_TIME_PER_CLUSTER * crowd;
         if slept || term != self.term {
             self.renewed.clear();
-            // A few agents need no turns.
-            start += RECONNECT_TIME_PER_CLUSTER * ready.len().saturating_sub(SMALL_MESH) as u32;
+            start += turns;
             self.informed_at = Some(start + lease.min(RECONNECT_TIME));
         }
         self.term = term;
@@ -102,9 +113,11 @@ impl Leases {
         for key in &ready {
             self.renewed.entry(key.clone()).or_insert(start);
         }
+        let is_crowded = self.crowded_at.is_some_and(|it| now < it + lease + turns);
+        let limit = lease + CROWD_TIME_PER_CLUSTER * crowd * u32::from(is_crowded);
         self.renewed
             .iter()
-            .filter(|(_, renewed)| now.saturating_duration_since(**renewed) >= lease)
+            .filter(|(_, renewed)| now.saturating_duration_since(**renewed) >= limit)
             .map(|(key, _)| key.clone())
             .collect()
     }
@@ -236,6 +249,25 @@ pub(crate) mod tests {
             assert!(!early.contains(&edge), "{round_trip_ms}");
             let late = leases.expired(1, two(), LEASE, start + ms(lost_after * 1_000));
             assert_eq!(late, [cloud, edge]);
+        }
+    }
+
+    #[test]
+    fn silence_is_no_loss_while_agents_are_turned_away_but_not_for_ever() {
+        let name = |it| (format!("c{it}").parse().unwrap(), 1);
+        let all = Vec::from_iter((0..SMALL_MESH + 5_000).map(name));
+        for (crowded_until, lost_after) in [(None, 10), (Some(8), 28), (Some(1_000), 60)] {
+            let (start, mut leases) = (Instant::now(), Leases::default());
+            leases.expired(1, all.clone(), LEASE, start);
+            leases.renew(all[0].0.clone(), 1, start);
+            let is_lost = |second: &u64| {
+                let now = start + ms(second * 1_000);
+                if crowded_until >= Some(*second) {
+                    leases.note_crowd(now);
+                }
+                leases.expired(1, all.clone(), LEASE, now).contains(&all[0])
+            };
+            assert_eq!((2..100).step_by(2).find(is_lost), Some(lost_after));
         }
     }
 

@@ -122,6 +122,7 @@ pub async fn start(
         leases: Leases::default().into(),
         board: MeshConditions::default().into(),
         rendezvous: watch::Sender::default(),
+        rendezvous_wakeups: Default::default(),
         usage: UsageState::default(),
         grounds: Arc::new(keeper),
         counters,
@@ -162,6 +163,7 @@ pub async fn start(
         input_sync::run(lead.clone(), unkept),
     ));
     tasks.spawn(until(shutdown.clone(), rendezvous_sync::run(lead.clone())));
+    tasks.spawn(until(shutdown.clone(), rendezvous_sync::wake(lead.clone())));
     tasks.spawn(until(shutdown.clone(), timekeeper::run(lead.clone())));
     let control = control::run(lead.clone(), settings.mesh);
     tasks.spawn(until(shutdown.clone(), control));

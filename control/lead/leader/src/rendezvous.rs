@@ -73,6 +73,16 @@ impl Rendezvous {
         known.map(|entry| entry.value.clone()).collect()
     }
 
+    /// The nodes whose candidates differ in `other`.
+    pub(crate) fn differing(&self, other: &Self) -> BTreeSet<u32> {
+        let nodes = self.candidates.keys().chain(other.candidates.keys());
+        let differs = |node: &&u32| {
+            let [a, b] = [self, other].map(|it| it.candidates.get(node).map(|it| &it.value));
+            a != b
+        };
+        nodes.filter(differs).copied().collect()
+    }
+
     /// The addresses of all relays, each once. `None` while it is too early to say that there are none, since an empty list
     /// makes nodes close their connections.
     pub fn relays(&self) -> Option<Vec<String>> {

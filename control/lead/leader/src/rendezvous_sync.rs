@@ -1,7 +1,8 @@
 //! Takes candidates and relays to the leader, and its [`Rendezvous`] to every lead.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
+use control_model::name::Name;
 use control_raft::Member;
 use netmanager_api::{beat, conditions::NodeCandidates};
 use tokio::{
@@ -12,6 +13,7 @@ use tokio::{
 use crate::{
     lead::Lead,
     rendezvous::{Rendezvous, TICK},
+    usage_state::lock,
 };
 
 pub(crate) const POLL: &str = "/raft/v1/rendezvous";
@@ -30,6 +32,18 @@ impl Lead {
     /// This lead's copy.
     pub fn rendezvous(&self) -> watch::Receiver<Rendezvous> {
         self.rendezvous.subscribe()
+    }
+
+    /// Signals changes of the relays, and of the candidates of the cluster's [peers](Self::set_peers).
+    pub fn rendezvous_changes_for(&self, cluster: &Name) -> watch::Receiver<()> {
+        let mut all = lock(&self.rendezvous_wakeups);
+        all.entry(cluster.clone()).or_default().1.subscribe()
+    }
+
+    pub fn set_peers(&self, cluster: &Name, nodes: BTreeSet<u32>) {
+        if let Some(known) = lock(&self.rendezvous_wakeups).get_mut(cluster) {
+            known.0 = nodes;
+        }
     }
 
     /// Applies a change as the leader. `change` returns true if others must learn of it.
@@ -73,6 +87,23 @@ impl Lead {
         let changed = rendezvous.wait_for(|it| Some(it.version) != seen);
         let changed = timeout(POLL_WAIT, changed).await.ok()?.ok()?;
         Some(changed.clone())
+    }
+}
+
+/// Wakes the streams of the clusters that a change of this lead's copy concerns.
+pub(crate) async fn wake(lead: Arc<Lead>) {
+    let (mut copies, mut seen) = (lead.rendezvous(), Rendezvous::default());
+    while copies.changed().await.is_ok() {
+        let next = copies.borrow_and_update().clone();
+        let (changed, is_for_all) = (next.differing(&seen), next.relays() != seen.relays());
+        lock(&lead.rendezvous_wakeups).retain(|_, (peers, waker)| {
+            if is_for_all || !peers.is_disjoint(&changed) {
+                waker.send_replace(());
+            }
+            !waker.is_closed()
+        });
+        seen = next;
+        sleep(seen.node_count() as u32 * COALESCE_PER_NODE).await;
     }
 }
 

@@ -67,6 +67,8 @@ pub enum Ask {
     HandOver { name: Option<String> },
     /// Several [routine](Self::is_routine) asks; from [`LargeMeshes`](control_model::feature::Feature::LargeMeshes) on.
     Many(Vec<Self>),
+    /// The asking lead is too busy to admit all agents; from the same level on.
+    Crowded,
 }
 
 impl Ask {

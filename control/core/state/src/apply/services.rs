@@ -21,8 +21,10 @@ use crate::{
     volumes::Volumes,
 };
 
-/// The services of the largest benchmark, and a quarter more.
-pub const MAX_SERVICES: usize = 50_000;
+/// The services of the largest benchmark, and a tenth more.
+pub const MAX_SERVICES: usize = 110_000;
+/// The limit before [`Feature::LargeMeshes`].
+const FORMER_MAX_SERVICES: usize = 50_000;
 
 pub(super) fn prune_project(applications: &mut Applications, volumes: &Volumes, app: &AppName) {
     if !applications.contains_key(app) && volumes.volumes_of_app(app).next().is_none() {
@@ -161,13 +163,17 @@ fn check_service_count(kb: &KnowledgeBase, spec: &Application) -> Result<(), Ref
 
 pub(super) fn check_room_for(kb: &KnowledgeBase, added: usize) -> Result<(), Refusal> {
     let present = kb.applications.services().len();
-    if added == 0 || present + added <= MAX_SERVICES || !kb.meta.supports(Feature::Anchors) {
+    let most = match kb.meta.supports(Feature::LargeMeshes) {
+        true => MAX_SERVICES,
+        false => FORMER_MAX_SERVICES,
+    };
+    if added == 0 || present + added <= most || !kb.meta.supports(Feature::Anchors) {
         return Ok(());
     }
     Err(Refusal::Invalid {
         path: "spec.services".to_owned(),
         problem: format!(
-            "adds {added} services to the mesh's {present}, and a mesh holds {MAX_SERVICES}: delete applications that are no longer needed, or start a second mesh"
+            "adds {added} services to the mesh's {present}, and a mesh holds {most}: delete applications that are no longer needed, or start a second mesh"
         ),
     })
 }
@@ -364,7 +370,7 @@ mod tests {
         let mut change = |names| change_application(&mut kb, &goal(names), ScaleCause::Goal);
         let refusal = change(&["a", "b", "c"]).unwrap_err().to_string();
         assert!(
-            refusal.contains("adds 2 services to the mesh's 49999"),
+            refusal.contains("adds 2 services to the mesh's 109999"),
             "{refusal}"
         );
         change(&["a", "b"]).unwrap();

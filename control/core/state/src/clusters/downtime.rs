@@ -27,7 +27,7 @@ pub struct Downtime {
     /// Log time at which the share held.
     at_ms: u64,
     /// True if the present outage began together with many others.
-    is_excused: bool,
+    pub(super) is_excused: bool,
 }
 
 log_times! { Downtime: at_ms; }
@@ -89,19 +89,19 @@ impl Clusters {
 
     /// Excuses the outages that began within the last lease, if they are enough to pause failover.
     pub(super) fn excuse_mass_outage(&mut self, meta: &Meta) {
-        let is_few = |count: usize| count < 2 || count * 3 <= self.clusters.len();
+        let all = self.clusters.len();
+        let is_few = |count: usize| count < 2 || count * 3 <= all;
         if !meta.supports(Feature::Availability) || is_few(self.most_tagged(ClusterTag::Lost)) {
             return;
         }
-        let lease_ms = meta.lease_ms();
-        let first_ms = meta.log_time_ms().saturating_sub(lease_ms);
-        let recent = self.clusters.iter().filter(
-            |(_, it)| matches!(it.state, ClusterState::Lost { since_ms } if since_ms >= first_ms),
-        );
-        if is_few(recent.clone().count()) {
+        let first_ms = meta.log_time_ms().saturating_sub(meta.lease_ms());
+        let recent = ClusterTag::LostAt(first_ms)..=ClusterTag::LostAt(u64::MAX);
+        if is_few(self.clusters.count_tags(recent)) {
             return;
         }
-        let unexcused = recent.filter(|(_, it)| !it.downtime.is_excused);
+        let unexcused = self.clusters.tagged(ClusterTag::Unexcused).filter(
+            |(_, it)| matches!(it.state, ClusterState::Lost { since_ms } if since_ms >= first_ms),
+        );
         for name in Vec::from_iter(unexcused.map(|it| it.0.clone())) {
             if let Some(cluster) = self.clusters.get_mut(&name) {
                 cluster.downtime.is_excused = true;

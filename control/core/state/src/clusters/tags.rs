@@ -11,6 +11,10 @@ use crate::tagged::Tagged;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ClusterTag {
     Lost,
+    /// The log time of its loss.
+    LostAt(u64),
+    /// It is lost, and the outage counts against it.
+    Unexcused,
     /// It is no edge cluster.
     Central,
     Kubernetes,
@@ -59,6 +63,10 @@ impl Tagged for Cluster {
         ];
         let mut tags = Vec::from_iter(flags.into_iter().filter(|it| it.1).map(|it| it.0));
         tags.extend(facts.labels.iter().map(|it| ClusterTag::label(it.0, it.1)));
+        if let ClusterState::Lost { since_ms } = self.state {
+            tags.push(ClusterTag::LostAt(since_ms));
+            tags.extend((!self.downtime.is_excused).then_some(ClusterTag::Unexcused));
+        }
         for node in self.nodes.values() {
             let key = ClusterTag::key(&node.report.public_key);
             tags.extend([ClusterTag::Node(node.number), key]);

@@ -26,8 +26,8 @@ use super::{Sender, send, unavailable};
 
 /// Least interval between unrequested updates of one agent.
 const PUSH_INTERVAL: Duration = Duration::from_millis(100);
-/// Any node's new candidates wake every stream, so that interval grows by this for each cluster of the mesh.
-const PUSH_INTERVAL_PER_CLUSTER: Duration = Duration::from_micros(250);
+/// The same per node in its filter: an anchor's update names every node.
+const PUSH_INTERVAL_PER_NODE: Duration = Duration::from_micros(500);
 /// Least interval at which new tables recompute the filter, which costs as much as a table.
 const FILTER_INTERVAL: Duration = Duration::from_millis(500);
 /// The filter's least interval per node in it.
@@ -117,17 +117,18 @@ impl<'a> Exchange<'a> {
         mut newest: watch::Receiver<Conditions>,
         outbound: &Sender,
     ) -> Result<(), Status> {
-        let (mut rendezvous, mut changes) =
+        let (rendezvous, mut changes) =
             (self.lead.rendezvous(), self.lead.changes_for(self.cluster));
+        let mut news = self.lead.rendezvous_changes_for(self.cluster);
         let mut sent: Option<Conditions> = None;
         let (mut filter_at, mut sent_at) = (Instant::now(), Instant::now());
         loop {
-            let clusters = self.lead.replica.read(|base| base.clusters().len() as u32);
-            let push_at = Instant::now() + PUSH_INTERVAL.max(clusters * PUSH_INTERVAL_PER_CLUSTER);
+            let nodes = self.filter.nodes.len() as u32;
+            let push_at = Instant::now() + PUSH_INTERVAL.max(nodes * PUSH_INTERVAL_PER_NODE);
             let pushed = async {
-                let changed = rendezvous.changed().await;
+                let changed = news.changed().await;
                 // The next round of the loop may come before this one's push.
-                rendezvous.mark_changed();
+                news.mark_changed();
                 sleep_until(push_at).await;
                 changed
             };
@@ -145,7 +146,6 @@ impl<'a> Exchange<'a> {
                     self.ask(conditions).await?
                 }
                 Ok(()) = has_new_tables, if sent.is_some() => {
-                    let nodes = self.filter.nodes.len() as u32;
                     filter_at = Instant::now() + FILTER_INTERVAL.max(nodes * FILTER_INTERVAL_PER_NODE);
                     // New backends matter only for the next answer.
                     if self.may_have_other_peers() {
@@ -159,7 +159,8 @@ impl<'a> Exchange<'a> {
                 continue;
             };
             {
-                let rendezvous = rendezvous.borrow_and_update();
+                news.mark_unchanged();
+                let rendezvous = rendezvous.borrow();
                 conditions.candidates = rendezvous.candidates_of(&self.filter.nodes);
                 conditions.relays = rendezvous.relays();
             }
@@ -226,6 +227,7 @@ impl<'a> Exchange<'a> {
         self.seen = Some(seen);
         if let Some(named) = named {
             self.wanted = named.clusters;
+            self.lead.set_peers(cluster, named.nodes.clone());
             self.filter = ConditionsFilter {
                 nodes: named.nodes,
                 backends: named.endpoints,

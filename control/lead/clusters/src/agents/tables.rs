@@ -33,7 +33,7 @@ const AT_ONCE: usize = 8;
 /// A table with more peers, such as an anchor's, takes as long as many others.
 const MANY_PEERS: usize = 1_000;
 /// The pause after a round, per peer of its largest table. Every node that comes changes such a table.
-const PAUSE_PER_PEER: Duration = Duration::from_micros(100);
+const PAUSE_PER_PEER: Duration = Duration::from_micros(400);
 /// The same for each assignment that it has projected.
 const PAUSE_PER_ASSIGNMENT: Duration = Duration::from_micros(400);
 

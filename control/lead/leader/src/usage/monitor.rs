@@ -122,7 +122,8 @@ pub(super) async fn run(lead: &Lead) {
         let (replica, log_now_ms) = (lead.replica.clone(), lead.log_now_ms());
         let mut records = lock(&lead.usage.records).clone();
         let stepped = lead.workers.work(move || {
-            let mut inventory = replica.read(|base| Inventory::without_instances(base, log_now_ms));
+            let mut inventory =
+                replica.read_long(|base| Inventory::without_instances(base, log_now_ms));
             let mut add =
                 |first| replica.read(|it| inventory.add_instances(it, first, SLOTS_AT_ONCE));
             let mut next = add(None);
@@ -131,7 +132,7 @@ pub(super) async fn run(lead: &Lead) {
             }
             let (mut commands, rates) = monitor.step(&inventory, &reports, now);
             // A wave must not use up its pause while no calls are reported.
-            commands.extend(replica.read(|base| match Mode::of(base) {
+            commands.extend(replica.read_long(|base| match Mode::of(base) {
                 Mode::Normal => monitor.waves.step(base, &monitor.live.calls, log_now_ms),
                 _ => Vec::new(),
             }));
@@ -144,7 +145,8 @@ pub(super) async fn run(lead: &Lead) {
             };
             let health = monitor.rota.judge(&replica, &evidence, log_now_ms);
             let baseline = records.events.baseline();
-            let found = replica.read(|base| baseline.observe(base, measured, &health, now.unix_ms));
+            let found =
+                replica.read_long(|base| baseline.observe(base, measured, &health, now.unix_ms));
             Arc::make_mut(&mut monitor.live).unwell = monitor.rota.unwell(&health);
             if let Some(events) = records.events.with(found, now.unix_ms) {
                 records.events = Arc::new(events);

@@ -75,7 +75,7 @@ async fn diagnose(users: Users) -> Result<CachedDiagnosis, Refusal> {
                 users
                     .lead
                     .replica
-                    .read(|base| view(&users, base, &reply, found, (&live, warnings))),
+                    .read_long(|base| view(&users, base, &reply, found, (&live, warnings))),
             ),
             probes: vec![Probe {
                 address: users.lead.name.clone(),

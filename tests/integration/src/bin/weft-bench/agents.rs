@@ -76,6 +76,8 @@ const CHANGES_PER_WIDE: usize = 15;
 
 /// Goal files that are sent at once.
 const WRITERS: usize = 16;
+/// The agents that join at the same time.
+const JOINING: usize = 100;
 /// Timeout for applying one goal file.
 const PATIENCE: Duration = Duration::from_secs(600);
 const LOOK: Duration = Duration::from_millis(250);
@@ -111,7 +113,7 @@ pub(crate) struct Agents {
     #[arg(long, value_name = "DIR", default_value = ".")]
     data: PathBuf,
     /// The meshes of small sites to measure; 0 measures none.
-    #[arg(long, value_delimiter = ',', default_value = "10,100,1000,4000", value_parser = ["0", "10", "100", "1000", "4000"])]
+    #[arg(long, value_delimiter = ',', default_value = "10,100,1000,10000", value_parser = ["0", "10", "100", "1000", "4000", "10000"])]
     sites: Vec<String>,
     /// A command to run in each of those while half of the sites are offline. It gets `WEFT_LEAD` and `WEFT_CREDENTIALS`.
     #[arg(last = true)]
@@ -272,6 +274,9 @@ impl AgentPool {
         let mut tasks = JoinSet::new();
         let mut agents = Vec::new();
         for number in 0..clusters {
+            if let Some(earlier) = number.checked_sub(JOINING) {
+                all_up(&agents[earlier..=earlier]).await?;
+            }
             let credentials = leads.agent(&cluster_name(number))?;
             let size = (number, nodes);
             agents.push(Agent::start(

@@ -327,7 +327,7 @@ pub(crate) const AGENTS: &[Gate] = &[
     most(sites_within(sites::RESTARTS, 0.0)),
 ];
 
-/// The gate for 4,000 sites.
+/// The gate for 10,000 sites.
 const fn most(gate: Gate) -> Gate {
     Gate {
         case: Some(sites::MOST),

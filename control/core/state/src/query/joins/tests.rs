@@ -277,12 +277,12 @@ fn fill(kb: &mut KnowledgeBase, count: usize) {
 
 #[test]
 fn a_full_mesh_refuses_new_clusters_and_no_member() {
-    const FULL: &str = "a mesh holds at most 4100 clusters";
+    const FULL: &str = "a mesh holds at most 10100 clusters";
     let mut kb = with_string(9);
     fill(&mut kb, crate::clusters::MAX_CLUSTERS - 2);
     invite(&mut kb, "invited").unwrap();
     join(&mut kb, "a", 1).unwrap();
-    assert_refused(join(&mut kb, "b", 2), "has 4098 and 2 invited");
+    assert_refused(join(&mut kb, "b", 2), "has 10098 and 2 invited");
     assert_refused(invite(&mut kb, "b"), FULL);
     assert_refused(register(&mut kb, "by-hand"), FULL);
     assert_eq!(join(&mut kb, "a", 1), Ok(Applied::Unchanged));

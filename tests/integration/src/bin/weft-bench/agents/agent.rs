@@ -9,6 +9,7 @@ use std::{
 };
 
 use anyhow::{Context, Result};
+use control_api::line::AGENT_ALPN;
 use netmanager_api::{conditions::Conditions, table::Table};
 use tokio::{
     sync::{mpsc, watch},
@@ -119,7 +120,8 @@ impl Agent {
         tasks: &mut JoinSet<()>,
     ) -> Result<Self> {
         let credentials = Credentials::load(credentials)?;
-        let tls = credentials.client(&[b"h2"], |role| matches!(role, Role::Lead { .. }))?;
+        let is_lead = |role: &Role| matches!(role, Role::Lead { .. });
+        let tls = credentials.client(&[b"h2", AGENT_ALPN], is_lead)?;
         let (outbox, outbox_receiver) = watch::channel(Outbox::default());
         let (events, heard) = mpsc::channel(EVENTS);
         let (welcomed, welcomes) = watch::channel(Welcomes::default());

@@ -30,8 +30,16 @@ use crate::{
 pub(crate) const FEW: &str = "10 sites";
 pub(crate) const SOME: &str = "100 sites";
 pub(crate) const MANY: &str = "1000 sites";
-pub(crate) const MOST: &str = "4000 sites";
-pub(super) const SIZES: [(usize, &str); 4] = [(10, FEW), (100, SOME), (1_000, MANY), (4_000, MOST)];
+pub(crate) const MOST: &str = "10000 sites";
+pub(super) const SIZES: [(usize, &str); 5] = [
+    (10, FEW),
+    (100, SOME),
+    (1_000, MANY),
+    (4_000, "4000 sites"),
+    (10_000, MOST),
+];
+/// The largest IPv4 range has blocks for about 8,000 nodes.
+const MAX_WITH_IPV4: usize = 8_000;
 
 /// The most of any site: its peers, the bytes of its table as JSON, and the bytes of its stream while it is idle.
 pub(crate) const PEERS: &str = "site_peers";
@@ -82,7 +90,8 @@ impl Sites {
         command: &[OsString],
         figures: &mut Figures,
     ) -> Result<()> {
-        let leads = Leads::start(binaries, data, &[], LeadHosts::here()?).await?;
+        let options = Vec::from_iter((count > MAX_WITH_IPV4).then_some("--no-ipv4"));
+        let leads = Leads::start(binaries, data, &options, LeadHosts::here()?).await?;
         let pool = AgentPool::start((CLOUDS + count, 1), Profile::Sites, &leads).await?;
         let mut mesh = Self { case, leads, pool };
         let started = Instant::now();
@@ -135,6 +144,7 @@ impl Sites {
         self.apply_fleet(2, figures).await?;
         let (started, mut shown) = (Instant::now(), serde_json::Value::Null);
         loop {
+            let asked = Instant::now();
             let fleet = self.leads.get(0, FLEET).await?;
             if fleet["stable"] == 2 && fleet["counts"]["ready"] == self.sites().len() {
                 break;
@@ -148,7 +158,7 @@ impl Sites {
                 "the rollout is at {}",
                 fleet["counts"]
             );
-            sleep(4 * LOOK).await;
+            sleep(pause_after(asked)).await;
         }
         let took = started.elapsed();
         self.pool.changes.rest(5 * QUIET, TIMEOUT).await?;
@@ -169,6 +179,7 @@ impl Sites {
         let wanted = ((self.sites().len() * SERVICES + 1) as u64, offline as u64);
         let (started, mut ready) = (Instant::now(), None);
         for turn in 0.. {
+            let asked = Instant::now();
             if holds() {
                 let overview = self
                     .leads
@@ -185,7 +196,7 @@ impl Sites {
                 started.elapsed() < TIMEOUT,
                 "ready services and offline sites are {ready:?} after {TIMEOUT:?}, not {wanted:?}"
             );
-            sleep(4 * LOOK).await;
+            sleep(pause_after(asked)).await;
         }
         eprintln!(
             "{}: all services are ready and {offline} sites offline after {:.0?}",
@@ -320,6 +331,11 @@ impl Sites {
         }
         Ok(())
     }
+}
+
+/// The pause before the next question, so that watching takes little of the machine.
+fn pause_after(asked: Instant) -> Duration {
+    (10 * asked.elapsed()).clamp(4 * LOOK, 20 * LOOK)
 }
 
 fn document(name: &str, spec: &str) -> String {
