@@ -24,11 +24,11 @@ use crate::heard::Heard;
 /// Connect timeout.
 const CONNECT: Duration = Duration::from_secs(3);
 
-/// Just above the interval of renewals at the default lease, whose answers then make pings needless.
-const PING_INTERVAL: Duration = Duration::from_millis(3_500);
+/// Above the interval of renewals at the default lease, whose answers then make pings needless, also those of a busy lead.
+const PING_INTERVAL: Duration = Duration::from_millis(4_000);
 
 /// A connection is in doubt once a ping has had no answer for this long. It is closed only after [`STALL_TIMEOUT`].
-const PING_TIMEOUT: Duration = Duration::from_secs(2);
+const PING_TIMEOUT: Duration = Duration::from_millis(1_500);
 
 pub trait LeadConnection: AsyncRead + AsyncWrite + Send + Unpin {}
 

@@ -51,8 +51,11 @@ impl<T: Serialize> Encoder for JsonEncoder<T> {
     type Error = Status;
 
     fn encode(&mut self, item: T, buffer: &mut EncodeBuf<'_>) -> Result<(), Status> {
-        serde_json::to_writer(buffer.writer(), &item)
-            .map_err(|error| Status::internal(format!("failed to encode a message: {error}")))
+        // Small writes to a vector are much quicker than to the buffer.
+        let message = serde_json::to_vec(&item)
+            .map_err(|error| Status::internal(format!("failed to encode a message: {error}")))?;
+        buffer.put_slice(&message);
+        Ok(())
     }
 }
 

@@ -414,7 +414,7 @@ async fn repeat(
     heard: &LatestMessages,
     lease: Duration,
 ) -> Result<(), Status> {
-    let (mut renewal, mut silence) = (None, Duration::ZERO);
+    let (mut renewal, mut silence, mut turn) = (None, Duration::ZERO, 0_u32);
     loop {
         tokio::time::sleep(REPEAT).await;
         let before = std::mem::replace(&mut renewal, *heard.alive.borrow());
@@ -423,9 +423,14 @@ async fn repeat(
             continue;
         }
         heard.reports.send_modify(|_| {});
-        heard.conditions.send_modify(|_| {});
-        if let Some(usage) = heard.usage.borrow().clone() {
-            lead.note_usage(cluster.clone(), usage);
+        turn = (turn + 1) % lead.slowdown();
+        let usage = heard.usage.borrow();
+        // The answer has the loads of the backends that the cluster calls.
+        if turn == 0 || !conditions::is_idle(usage.as_ref()) {
+            heard.conditions.send_modify(|_| {});
+        }
+        if let Some(usage) = usage.as_ref().filter(|_| turn == 0) {
+            lead.note_usage(cluster.clone(), usage.clone());
         }
     }
 }

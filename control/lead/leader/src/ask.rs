@@ -13,7 +13,7 @@ use control_model::{feature::Feature, name::Name};
 use control_raft::{CommitNotice, Done, Ended, Member, PostError, ProposeError};
 use control_state::{clusters::ClusterState, command::Command, mode::Mode};
 use futures::future::BoxFuture;
-use netmanager_api::conditions::Conditions;
+use netmanager_api::conditions::{Conditions, STALE};
 use tokio::time::{Instant, timeout};
 
 pub use crate::request::{Answer, Ask, AskError, MemberKey};
@@ -35,6 +35,8 @@ pub const CATCH_UP: Duration = Duration::from_secs(3);
 const PLAN: Duration = Duration::from_secs(3);
 /// Maximum wait of [`Ask::Settle`] for the control loop. After that the caller sends [`Ask::Planned`].
 const SOON: Duration = Duration::from_secs(1);
+/// More than the clusters of any mesh with a lead that knows no [slowdown](Lead::slowdown).
+const CLUSTERS_PER_SLOWDOWN: u32 = 2_500;
 
 impl Lead {
     /// Asks the leader, wherever it is.
@@ -116,6 +118,11 @@ impl Lead {
         self.replica.read(|base| {
             base.clusters().anchors().is_some() && base.meta().supports(Feature::LargeMeshes)
         })
+    }
+
+    /// The factor by which a large mesh repeats unchanged figures less often, and keeps them longer.
+    pub fn slowdown(&self) -> u32 {
+        1 + self.replica.read(|base| base.clusters().len()) as u32 / CLUSTERS_PER_SLOWDOWN
     }
 
     /// Tells the leader that this lead turns agents away.
@@ -301,7 +308,9 @@ impl Lead {
             .replica
             .read(|base| conditions::own(base, &cluster, conditions));
         self.note_candidates(std::mem::take(&mut own.candidates));
+        let slowdown = self.slowdown();
         let mut board = self.board.lock().unwrap_or_else(PoisonError::into_inner);
+        board.stale = STALE * slowdown;
         board.put(cluster, own, Instant::now());
         Ok(board.of(wanted, Instant::now()))
     }

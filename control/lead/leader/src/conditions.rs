@@ -3,7 +3,10 @@
 //! They are too short-lived for the log: a new leader has them again after one report from each agent. A cluster may
 //! report only its own nodes and backends.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use control_model::name::Name;
 use control_state::base::KnowledgeBase;
@@ -15,10 +18,22 @@ use tokio::time::Instant;
 /// Length of a WireGuard key in base64.
 const KEY_LENGTH: usize = 44;
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct MeshConditions {
+    /// The time for which conditions count.
+    pub(crate) stale: Duration,
     clusters: BTreeMap<Name, (Conditions, Instant)>,
     evicted_at: Option<Instant>,
+}
+
+impl Default for MeshConditions {
+    fn default() -> Self {
+        Self {
+            stale: STALE,
+            clusters: BTreeMap::new(),
+            evicted_at: None,
+        }
+    }
 }
 
 impl MeshConditions {
@@ -27,7 +42,7 @@ impl MeshConditions {
         self.clusters.insert(cluster, (conditions, now));
         if self.evicted_at.is_none_or(|at| now >= at + STALE) {
             self.evicted_at = Some(now);
-            self.clusters.retain(|_, (_, at)| now < *at + STALE);
+            self.clusters.retain(|_, (_, at)| now < *at + self.stale);
         }
     }
 
@@ -41,7 +56,7 @@ impl MeshConditions {
             None => self.clusters.values().collect(),
         };
         let mut all = Conditions::default();
-        for (one, _) in known.into_iter().filter(|(_, at)| now < *at + STALE) {
+        for (one, _) in known.into_iter().filter(|(_, at)| now < *at + self.stale) {
             all.nodes.extend(&one.nodes);
             all.loads.extend(&one.loads);
         }
@@ -81,8 +96,6 @@ pub(crate) fn own(base: &KnowledgeBase, cluster: &Name, mut conditions: Conditio
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use netmanager_api::conditions::{BackendLoad, Coordinate, NodeCandidates, NodeCoordinate};
 
     use super::*;

@@ -133,7 +133,7 @@ pub(crate) async fn run(lead: Arc<Lead>) {
 
 async fn expire(lead: &Lead) {
     loop {
-        beat::sleep(TICK).await;
+        beat::sleep(TICK * lead.slowdown()).await;
         // Without a majority it takes no reports either.
         if lead.has_majority() {
             lead.change_rendezvous(Rendezvous::tick);

@@ -266,7 +266,8 @@ async fn forward(lead: &Lead, leader: &Member) {
     loop {
         lead.usage.arrived.notified().await;
         sleep(GATHER).await;
-        let reports = mem::take(&mut *lock(&lead.usage.inbox)).current();
+        let mut inbox = mem::take(&mut *lock(&lead.usage.inbox));
+        let reports = inbox.current(lead.slowdown());
         for batch in batches(reports) {
             let posted = lead.network.post::<_, ()>(leader, FORWARD, &batch, TIMEOUT);
             if let Err(error) = posted.await {
@@ -329,9 +330,9 @@ mod tests {
         let mut inbox = Inbox::default();
         inbox.0.insert(edge(), (Arc::default(), Instant::now()));
         tokio::time::advance(STALE - Duration::from_millis(1)).await;
-        assert_eq!(inbox.current().len(), 1);
+        assert_eq!(inbox.current(1).len(), 1);
         tokio::time::advance(Duration::from_millis(1)).await;
-        assert!(inbox.current().is_empty() && inbox.0.is_empty());
+        assert!(inbox.current(1).is_empty() && inbox.0.is_empty());
     }
 
     #[test]

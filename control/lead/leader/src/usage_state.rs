@@ -108,8 +108,8 @@ pub(crate) struct Inbox(pub(crate) BTreeMap<Name, (Arc<Usage>, Instant)>);
 
 impl Inbox {
     /// The reports that are not stale; the others are dropped.
-    pub(crate) fn current(&mut self) -> Batch {
-        self.0.retain(|_, (_, at)| at.elapsed() < STALE);
+    pub(crate) fn current(&mut self, slowdown: u32) -> Batch {
+        self.0.retain(|_, (_, at)| at.elapsed() < STALE * slowdown);
         let reports = self.0.iter();
         reports
             .map(|(cluster, (usage, _))| (cluster.clone(), usage.clone()))

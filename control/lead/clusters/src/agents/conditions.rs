@@ -36,6 +36,11 @@ const FILTER_INTERVAL_PER_NODE: Duration = Duration::from_millis(1);
 /// Least interval between updates of an idle cluster's coordinates and loads, per entry in them.
 const IDLE_INTERVAL_PER_ENTRY: Duration = Duration::from_secs(30);
 
+/// True if the cluster's nodes are known to exchange no traffic with others.
+pub(super) fn is_idle(usage: Option<&Usage>) -> bool {
+    usage.is_some_and(|it| it.peers.is_empty() && it.entering.is_empty())
+}
+
 pub(super) struct Exchange<'a> {
     lead: &'a Lead,
     cluster: &'a Name,
@@ -70,11 +75,7 @@ impl<'a> Exchange<'a> {
 
     /// True if the agent needs `next`, having got `sent` so long ago.
     fn is_due(&self, next: &Conditions, (sent, age): (&Conditions, Duration)) -> bool {
-        let is_idle = self
-            .usage
-            .borrow()
-            .as_ref()
-            .is_some_and(|it| it.peers.is_empty() && it.entering.is_empty());
+        let is_idle = is_idle(self.usage.borrow().as_ref());
         let entries = (next.nodes.len() + next.loads.len()) as u32;
         let is_first_answer = sent.nodes.is_empty();
         (&next.candidates, &next.relays) != (&sent.candidates, &sent.relays)

@@ -64,7 +64,7 @@ impl LoggedReport {
         &self,
         base: &KnowledgeBase,
         (cluster, session): (&Name, u64),
-        report: &Report,
+        report: &Arc<Report>,
     ) -> bool {
         let is_last = base
             .clusters()
@@ -74,7 +74,7 @@ impl LoggedReport {
             && self.stands(base)
             && !reports::awaits_report(base, cluster)
             && self.unsettled.is_empty()
-            && *self.report == *report
+            && self.report == *report
     }
 }
 
@@ -102,8 +102,15 @@ pub(super) async fn keep(
         let Some(received) = newest.borrow_and_update().clone() else {
             continue;
         };
-        let is_known =
-            |(last, at): &(Arc<Report>, Instant)| *last == received && at.elapsed() < REFRESH;
+        let is_settled = |it: &LoggedReport| {
+            (lead.replica).read(|base| it.covers(base, (cluster, session), &it.report))
+        };
+        let is_known = |(last, at): &(Arc<Report>, Instant)| {
+            let is_recent = at.elapsed() < REFRESH
+                || at.elapsed() < REFRESH * lead.slowdown()
+                    && logged.as_ref().is_some_and(is_settled);
+            is_recent && *last == received
+        };
         let incarnation = lead.replica.read(|base| base.meta().incarnation());
         if last.as_ref().is_some_and(is_known)
             && logged

@@ -25,6 +25,8 @@ use crate::{
 
 /// The interval while no cluster reports usage, when only the ledger has work.
 const IDLE_INTERVAL: Duration = Duration::from_secs(20);
+/// After a step this long, the next is left out. The autoscaler's patterns need half of the samples.
+const LONG_STEP: Duration = Duration::from_secs(1);
 /// The slots that are copied under one hold of the replica's lock.
 const SLOTS_AT_ONCE: usize = 2_048;
 
@@ -105,7 +107,8 @@ pub(super) async fn run(lead: &Lead) {
         let at = tick.tick().await;
         let measurements = lead.measurements();
         *lock(&lead.usage.planning) = Some(measurements);
-        let reports = lock(&lead.usage.inbox).current();
+        let slowdown = lead.slowdown();
+        let reports = lock(&lead.usage.inbox).current(slowdown);
         let has_rollout =
             (lead.replica).read(|base| base.fleets().values().any(|it| it.rollout.is_some()));
         let is_idle = reports.is_empty() && at < idle_until && !has_rollout;
@@ -163,6 +166,7 @@ pub(super) async fn run(lead: &Lead) {
             }
             (monitor, records, booked, commands)
         });
+        let begun = Instant::now();
         let Some((next, records, booked, commands)) = stepped.await else {
             monitor = resume();
             continue;
@@ -172,6 +176,9 @@ pub(super) async fn run(lead: &Lead) {
         *lock(&lead.usage.records) = Records { learnt, ..records };
         *lock(&lead.usage.live) = monitor.live.clone();
         count(&mut lock(&lead.usage.booked), booked);
+        if begun.elapsed() >= LONG_STEP {
+            tick.reset_at(begun + 2 * INTERVAL);
+        }
         scale(lead, commands).await;
     }
 }
