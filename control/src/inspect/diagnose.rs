@@ -46,9 +46,14 @@ impl Diagnose {
     pub(crate) fn run(self) -> anyhow::Result<()> {
         let (leads, runtime) = (&self.common.leads, runtime()?);
         let auth = leads.proof();
-        let options = (self.timeout, self.select.selector.as_ref());
+        let selector = self.select.selector.as_ref();
+        let is_brief = self.common.output.is_text()
+            && !self.select.all
+            && selector.is_none()
+            && self.bundle.is_none();
+        let options = (self.timeout, selector, is_brief);
         let (snapshot, client) = runtime.block_on(gather::snapshot(leads, &auth, options));
-        let report = checks::run(&snapshot, self.select.selector.as_ref());
+        let report = checks::run(&snapshot, selector);
         self.common.write(&report, |it| match self.select.all {
             true => print::whole_text(it),
             false => print::text(it, &snapshot.folding()),

@@ -11,10 +11,14 @@ use std::{
 
 use control_model::{feature::Feature, name::Name};
 use control_raft::{CommitNotice, Done, Ended, Member, PostError, ProposeError};
-use control_state::{clusters::ClusterState, command::Command, mode::Mode};
+use control_state::{base::KnowledgeBase, clusters::ClusterState, command::Command, mode::Mode};
 use futures::future::BoxFuture;
 use netmanager_api::conditions::{Conditions, STALE};
-use tokio::time::{Instant, timeout};
+use tokio::{
+    runtime::{Handle, RuntimeFlavor},
+    task::block_in_place,
+    time::{Instant, timeout},
+};
 
 pub use crate::request::{Answer, Ask, AskError, MemberKey};
 use crate::{
@@ -35,6 +39,8 @@ pub const CATCH_UP: Duration = Duration::from_secs(3);
 const PLAN: Duration = Duration::from_secs(3);
 /// Maximum wait of [`Ask::Settle`] for the control loop. After that the caller sends [`Ask::Planned`].
 const SOON: Duration = Duration::from_secs(1);
+/// Reading more clusters and slots than this takes over some milliseconds.
+const MANY_RECORDS: usize = 2_000;
 /// More than the clusters of any mesh with a lead that knows no [slowdown](Lead::slowdown).
 const CLUSTERS_PER_SLOWDOWN: u32 = 2_500;
 
@@ -118,6 +124,18 @@ impl Lead {
         self.replica.read(|base| {
             base.clusters().anchors().is_some() && base.meta().supports(Feature::LargeMeshes)
         })
+    }
+
+    /// Reads what may be all of the replica. In a large mesh, this thread first hands its other tasks to another.
+    #[track_caller]
+    pub fn read_much<R>(&self, read: impl FnOnce(&KnowledgeBase) -> R) -> R {
+        let size = (self.replica).read(|it| it.clusters().len() + it.bindings().len());
+        match size > MANY_RECORDS
+            && Handle::current().runtime_flavor() == RuntimeFlavor::MultiThread
+        {
+            true => block_in_place(|| self.replica.read_long(read)),
+            false => self.replica.read(read),
+        }
     }
 
     /// The factor by which a large mesh repeats unchanged figures less often, and keeps them longer.

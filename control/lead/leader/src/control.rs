@@ -44,6 +44,8 @@ const IDLE_TICKS: [Duration; 2] = [Duration::from_secs(3), Duration::from_secs(1
 /// Bounds of the pause after a round. The pause is as long as the round, so that the leader keeps half its time for
 /// changes, which are then planned together.
 const REST: [Duration; 2] = [Duration::from_millis(1), Duration::from_millis(50)];
+/// The limit of the further pause after a very long round.
+const MAX_REST: Duration = Duration::from_secs(1);
 /// Time budget of one part of a plan: short for waiting clients, long compared with a part's setup.
 const PART: Duration = Duration::from_millis(100);
 
@@ -113,7 +115,9 @@ pub(crate) async fn run(lead: Arc<Lead>, mesh: Option<Mesh>) {
         } else {
             Round::Quiet
         };
-        let rest = sleep(took.clamp(REST[0], REST[1]));
+        // Only a draft that reads all sites takes much longer than a part.
+        let excess = took.saturating_sub(2 * PART).min(MAX_REST);
+        let rest = sleep(took.clamp(REST[0], REST[1]) + excess);
         match round {
             Round::Begun => begun = Some(pass),
             Round::Stuck => {
@@ -282,7 +286,7 @@ fn next_part(
     interrupt: &Interrupt,
 ) -> Part {
     // The replica is locked for the draft only, not for the placement.
-    let step = replica.read(|base| planner.draft((base, inputs, now_ms), measurements));
+    let step = replica.read_long(|base| planner.draft((base, inputs, now_ms), measurements));
     let end = Instant::now() + PART;
     planner.place(step, Some(interrupt), || Instant::now() >= end)
 }

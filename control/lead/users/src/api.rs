@@ -155,7 +155,7 @@ async fn read<T>(
 ) -> Answer<T> {
     let Query(query) = query.map_err(|error| bad_query(&error))?;
     let fresh = Freshness::of(lead, query).await?;
-    Ok(Json(lead.replica.read(|base| show(base, fresh))))
+    Ok(Json(lead.read_much(|base| show(base, fresh))))
 }
 
 #[derive(Clone, Copy, Debug)]

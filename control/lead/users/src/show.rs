@@ -611,15 +611,17 @@ pub(crate) fn is_ready(node: &clusters::Node) -> bool {
     node.report.ready && node.absent_since_ms.is_none()
 }
 
-pub(crate) fn nodes(base: &KnowledgeBase) -> Vec<Node> {
-    base.clusters()
-        .iter()
-        .flat_map(|(cluster, it)| {
-            it.nodes
-                .iter()
-                .map(move |(name, it)| node(base, cluster, name, it))
-        })
-        .collect()
+/// If `is_brief`, the nodes of a cluster whose paths are all plain have only their slowest.
+pub(crate) fn nodes(base: &KnowledgeBase, is_brief: bool) -> Vec<Node> {
+    let mut all = Vec::new();
+    for (cluster, it) in base.clusters().iter() {
+        let is_brief = is_brief && it.nodes.values().all(paths::are_plain);
+        all.extend(it.nodes.iter().map(|(name, it)| match is_brief {
+            true => node_with(base, (cluster, name, it), paths::slowest(it)),
+            false => node(base, cluster, name, it),
+        }));
+    }
+    all
 }
 
 pub(crate) fn node(
@@ -628,6 +630,16 @@ pub(crate) fn node(
     name: &str,
     node: &clusters::Node,
 ) -> Node {
+    node_with(base, (cluster, name, node), node.report.peers())
+}
+
+/// A node with its paths to these peers.
+fn node_with(
+    base: &KnowledgeBase,
+    (cluster, name, node): (&Name, &str, &clusters::Node),
+    peers: impl IntoIterator<Item = u32>,
+) -> Node {
+    let peers = Vec::from_iter(peers);
     let (host, drain) = (&node.report.host, base.clusters().node_drain(cluster, name));
     let table_failure = known(&host.table_failure).filter(|_| is_ready(node));
     Node {
@@ -649,8 +661,11 @@ pub(crate) fn node(
         tunnel: node.report.tunnel,
         underlay: node.report.underlay.clone(),
         applied: [node.report.applied.0, node.report.applied.1],
-        rtt_us: node.report.rtt_us.clone(),
-        paths: paths::of_node(base, cluster, node),
+        rtt_us: peers
+            .iter()
+            .filter_map(|it| Some((*it, *node.report.rtt_us.get(it)?)))
+            .collect(),
+        paths: paths::of_node(base, cluster, node, &peers),
         version: Some(node.report.version.clone()).filter(|it| !it.is_empty()),
         tunnel_mtu: Some(node.report.tunnel_mtu).filter(|mtu| *mtu > 0),
         arch: known(&host.arch),

@@ -131,10 +131,11 @@ fn now_ms() -> u64 {
 }
 
 /// Returns the snapshot, and the connection to the lead whose view it holds. `timeout` applies to each request.
+/// If `is_brief`, the report will list no healthy path.
 pub(super) async fn snapshot<'a>(
     leads: &Leads,
     auth: &'a anyhow::Result<RequestAuth>,
-    (timeout, selector): (Duration, Option<&weft_explain::select::Selector>),
+    (timeout, selector, is_brief): (Duration, Option<&weft_explain::select::Selector>, bool),
 ) -> (Snapshot, Option<LeadClient<'a>>) {
     let mut snapshot = Snapshot {
         now_ms: now_ms(),
@@ -173,19 +174,23 @@ pub(super) async fn snapshot<'a>(
     let Some((client, status)) = best else {
         return (snapshot, None);
     };
-    let (leads, clusters, nodes, services, loads, losses, drops, problems) = tokio::join!(
+    let (leads, clusters, nodes, services, loads, losses, drops, problems, fleets) = tokio::join!(
         client.read("/v1/leads"),
         client.read("/v1/clusters"),
-        client.read("/v1/nodes"),
+        client.read(if is_brief {
+            "/v1/nodes?notable=true"
+        } else {
+            "/v1/nodes"
+        }),
         // A selector finds the services of its clusters among all.
         client.read(selector.map_or("/v1/services?notable=true", |_| "/v1/services")),
         client.read("/v1/loads?notable=true"),
         client.read("/v1/losses"),
         client.read("/v1/drops"),
         client.read("/v1/problems"),
+        client.read::<List<Fleet>>("/v1/fleets"),
     );
     let rollouts = client.rollouts(&nodes, &services).await;
-    let fleets = client.read::<List<Fleet>>("/v1/fleets").await;
     snapshot.mesh = Some(MeshView {
         fleets: fleets.map(|it| it.items).unwrap_or_default(),
         status,

@@ -1,5 +1,7 @@
 //! Counts the paths between all ready nodes.
 
+use std::collections::BTreeMap;
+
 use control_model::paths::ClusterPairs;
 
 use crate::{
@@ -38,18 +40,17 @@ impl<'a> PathCensus<'a> {
     #[must_use]
     pub fn of(kb: &'a KnowledgeBase) -> Self {
         let mut census = Self::default();
-        for node in kb
-            .clusters
-            .keys()
-            .flat_map(|it| kb.clusters.ready_nodes(it))
-        {
+        let ready = (kb.clusters.keys()).flat_map(|it| kb.clusters.ready_nodes(it));
+        let ready = Vec::from_iter(ready);
+        let numbered = BTreeMap::from_iter(ready.iter().map(|it| (it.node.number, *it)));
+        for node in ready {
             let peers = node.node.report.peers();
-            let peers = peers.filter_map(|number| kb.node_by_number(number));
+            let peers = peers.filter_map(|number| numbered.get(&number).copied());
             // A pair that both nodes report counts at the smaller number.
             let counts_here = |peer: &NodeRef<'_>| {
                 node.node.number < peer.node.number || peer.state_of(node).is_none()
             };
-            for peer in peers.filter(NodeRef::is_ready).filter(counts_here) {
+            for peer in peers.filter(counts_here) {
                 census.add(NodePair::of(node, peer));
             }
         }

@@ -336,7 +336,11 @@ fn committed(
             Some(_) => Default::default(),
             None => budget.slots(goal, Planning::Finished, outlook),
         };
-        (lead.replica).read(|base| applied((base, None), goal, *result, slots))
+        let shown = |base: &KnowledgeBase| applied((base, None), goal, *result, slots);
+        match goal.fleet {
+            Some(_) => lead.read_much(shown),
+            None => lead.replica.read(shown),
+        }
     };
     ApplyResponse {
         applications: goals.iter().zip(results).map(application).collect(),

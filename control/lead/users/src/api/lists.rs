@@ -150,10 +150,16 @@ pub(super) async fn bindings(
 }
 
 /// The nodes of all clusters. An operator gets those of its cluster, without their paths.
-#[utoipa::path(get, path = "/v1/nodes", params(ReadQuery),
+#[utoipa::path(get, path = "/v1/nodes", params(ReadQuery, NotableQuery),
     responses((status = 200, body = List<Node>)))]
-pub(super) async fn nodes(State(lead): Shared, scope: Scope, query: Read) -> Answer<List<Node>> {
-    Ok(scope.narrow(list(&lead, query, show::nodes).await?))
+pub(super) async fn nodes(
+    State(lead): Shared,
+    scope: Scope,
+    filter: Params<NotableQuery>,
+    query: Read,
+) -> Answer<List<Node>> {
+    let is_brief = params(filter)?.notable && lead.slowdown() > 1;
+    Ok(scope.narrow(list(&lead, query, |base| show::nodes(base, is_brief)).await?))
 }
 
 /// The status of this lead and its Raft group; never waits for a leader.

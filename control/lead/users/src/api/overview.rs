@@ -48,7 +48,7 @@ pub(super) async fn overview(
         Selector::from_str(&labels).map_err(|error| Refusal::field("selector", &labels, error))?;
     let fresh = Freshness::of(&lead, params(read)?).await?;
     let leader = lead.leader().map(|(_, member)| member.name);
-    let (mut overview, names, paths) = lead.replica.read(|base| {
+    let (mut overview, names, paths) = lead.read_much(|base| {
         let counts = readiness.current(base);
         let visible = counts
             .iter()

@@ -18,7 +18,7 @@ pub(super) async fn of(lead: &Lead) -> Status {
     let known = |standing: GroupStatus<'_>| (standing.term(), standing.written());
     let (term, log_index) = lead.group.see(known);
     let applied_index = lead.replica.applied();
-    lead.replica.read(|base| {
+    lead.read_much(|base| {
         let lease_ms = base.meta().lease_ms();
         Status {
             lead: lead.name.clone(),

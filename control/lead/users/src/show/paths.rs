@@ -76,8 +76,26 @@ pub(crate) fn are_between_nats(base: &KnowledgeBase, from: &Name, to: &Name) -> 
     verdicts.min() == Some(true)
 }
 
+/// True if all of a node's paths are direct, free of queues and as wide as its tunnel.
+pub(super) fn are_plain(node: &Node) -> bool {
+    let report = &node.report;
+    report.paths.is_empty()
+        && report.flaws.is_empty()
+        && report.path_mtu.values().all(|it| *it >= report.tunnel_mtu)
+}
+
+pub(super) fn slowest(node: &Node) -> Option<u32> {
+    let slowest = node.report.rtt_us.iter().max_by_key(|it| it.1);
+    slowest.map(|it| *it.0)
+}
+
 /// A node's own report of each peer, by name. The last report of a node that is not ready proves nothing, and an offline site needs no path.
-pub(super) fn of_node(base: &KnowledgeBase, cluster: &Name, node: &Node) -> Vec<NodePath> {
+pub(super) fn of_node(
+    base: &KnowledgeBase,
+    cluster: &Name,
+    node: &Node,
+    peers: &[u32],
+) -> Vec<NodePath> {
     let report = &node.report;
     if !report.ready {
         return Vec::new();
@@ -112,7 +130,7 @@ pub(super) fn of_node(base: &KnowledgeBase, cluster: &Name, node: &Node) -> Vec<
             is_between_nats: is_between_nats(base, cluster, node, peer),
         })
     };
-    let mut paths: Vec<NodePath> = report.peers().filter_map(path).collect();
+    let mut paths: Vec<NodePath> = peers.iter().copied().filter_map(path).collect();
     paths.sort_by(|a, b| a.peer.cmp(&b.peer));
     paths
 }

@@ -145,7 +145,11 @@ impl Sites {
         let (started, mut shown) = (Instant::now(), serde_json::Value::Null);
         loop {
             let asked = Instant::now();
-            let fleet = self.leads.get(0, FLEET).await?;
+            let fleet = self
+                .leads
+                .get(0, FLEET)
+                .await
+                .unwrap_or_else(|error| serde_json::json!({ "message": format!("{error:#}") }));
             if fleet["stable"] == 2 && fleet["counts"]["ready"] == self.sites().len() {
                 break;
             }
