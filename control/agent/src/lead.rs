@@ -15,7 +15,7 @@ use control_api::{
     protocol::Protocol,
     stream::{
         FromAgent, Hello, LeadDoorClient, MESSAGE_LIMIT, REPORT_AT_LEAST, ResumePoint,
-        SealedRecord, ToAgent, Welcome,
+        SealedRecord, ToAgent, Welcome, new_session,
     },
 };
 use control_model::{
@@ -158,6 +158,7 @@ impl LeadClient {
             .and_then(|lead| known.iter().position(|it| *it == lead));
         let mut next = answered.unwrap_or(random() as usize % known.len());
         let (mut reached, mut spare) = (None, None::<Connection>);
+        let mut next_session = new_session();
         loop {
             let leads = self.leads.all();
             let lead = spare
@@ -167,7 +168,7 @@ impl LeadClient {
             let mut followed = None;
             let parting = tokio::select! {
                 () = shutdown.cancelled() => return,
-                parting = self.follow(&lead, spare.take(), &mut reached, &mut followed) => parting,
+                parting = self.follow(&lead, (spare.take(), next_session), &mut reached, &mut followed) => parting,
             };
             if matches!(parting, DisconnectReason::Over) {
                 return;
@@ -209,7 +210,7 @@ impl LeadClient {
             failures += 1;
             let mut wait = Duration::ZERO;
             if let Some(followed) = followed {
-                (pause, failures) = (SHORTEST_PAUSE, 0);
+                (pause, failures, next_session) = (SHORTEST_PAUSE, 0, new_session());
                 // The many agents of a large mesh dial less often, and the leads wait longer for them.
                 let (lease, spread) = (followed.welcome.lease(), followed.welcome.spread());
                 longest = longest_pause(lease).max((spread / 4).min(MAX_CROWD_PAUSE));
@@ -242,7 +243,7 @@ impl LeadClient {
     async fn follow(
         &mut self,
         lead: &HostPort,
-        spare: Option<Connection>,
+        (spare, next_session): (Option<Connection>, u64),
         reached: &mut Option<ResumePoint>,
         followed: &mut Option<LastLease>,
     ) -> DisconnectReason {
@@ -253,7 +254,7 @@ impl LeadClient {
                 Err(error) => return DisconnectReason::Connect(error),
             },
         };
-        match self.open(&connection, reached.clone()).await {
+        match self.open(&connection, reached.clone(), next_session).await {
             Ok(mut stream) => {
                 if !stream.welcome.goes_on {
                     *reached = None;
@@ -288,6 +289,7 @@ impl LeadClient {
         &mut self,
         connection: &Connection,
         reached: Option<ResumePoint>,
+        next_session: u64,
     ) -> Result<Stream, DisconnectReason> {
         let mut client = LeadDoorClient::new(connection.channel.clone())
             .max_decoding_message_size(MESSAGE_LIMIT)
@@ -304,6 +306,7 @@ impl LeadClient {
             facts,
             details,
             session: outbox.session,
+            next_session: Some(next_session),
             revision: outbox.revision,
             reached,
             version: env!("CARGO_PKG_VERSION").to_owned(),

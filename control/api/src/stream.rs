@@ -58,6 +58,8 @@ use crate::{
 
 /// The largest message that either side takes, bytes: some 20,000 table rows.
 pub const MESSAGE_LIMIT: usize = 16 * 1024 * 1024;
+/// The width of a session's number.
+pub const SESSION_BITS: u32 = 53;
 
 /// The longest interval between reports.
 pub const REPORT_AT_LEAST: Duration = Duration::from_secs(10);
@@ -107,6 +109,13 @@ pub struct SealedRecord {
     pub sealed: String,
 }
 
+/// A random session number, below 2^53 so that every JSON reader keeps it exact. It is no secret: the agent also presents a
+/// certificate.
+#[must_use]
+pub fn new_session() -> u64 {
+    netmanager_api::backoff::random() >> (u64::BITS - SESSION_BITS)
+}
+
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Hello {
     /// The cluster's name; must be the one in the agent's certificate.
@@ -116,6 +125,9 @@ pub struct Hello {
     pub details: FactDetails,
     /// The session that the agent last had, to be continued unless it was lost meanwhile.
     pub session: Option<u64>,
+    /// The number for a new session, drawn by this process. If the welcome is lost, it proves that the session is this agent's.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub next_session: Option<u64>,
     /// The newest assignments that the agent has, (incarnation, log index).
     pub revision: Option<(u64, u64)>,
     /// The resume point from the last [`ToAgent::Renewed`] since the agent started, unless a lead has begun a full

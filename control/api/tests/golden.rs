@@ -113,6 +113,7 @@ fn an_agents_messages_have_golden_files() {
             version: "0.1.0".to_owned(),
             protocol: control_api::protocol::Protocol::OWN,
             records: None,
+            next_session: None,
             term: None,
         }),
     );

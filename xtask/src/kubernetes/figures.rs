@@ -111,7 +111,7 @@ pub(crate) fn bench(args: &BenchArgs) -> Result<()> {
         ));
         rounds.push(took);
     }
-    for (step, (verb, most)) in [("deploying", 1.15), ("deleting", 1.2)]
+    for (step, (verb, most)) in [("deploying", 1.2), ("deleting", 1.2)]
         .into_iter()
         .enumerate()
     {

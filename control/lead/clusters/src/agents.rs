@@ -19,14 +19,16 @@
 
 use std::{
     collections::BTreeSet,
-    hash::{BuildHasher, RandomState},
     sync::{Arc, atomic::Ordering},
     time::Duration,
 };
 
 use control_api::{
     protocol::{self, Protocol},
-    stream::{FromAgent, Hello, ResumePoint, ToAgent, Welcome, lead_door_server::LeadDoor},
+    stream::{
+        FromAgent, Hello, ResumePoint, SESSION_BITS, ToAgent, Welcome, lead_door_server::LeadDoor,
+        new_session,
+    },
 };
 use control_model::{
     facts::ClusterFacts,
@@ -84,8 +86,6 @@ const CHANGED: usize = 1_000;
 const RESUME_POINT_INTERVAL: Duration = Duration::from_secs(60);
 /// Target rate of agent reconnections per second after a lead fails.
 const RETURNS: u64 = 200;
-/// Sessions are random numbers below 2^53, so that every JSON reader keeps them exact.
-const SESSION_BITS: u32 = 53;
 
 type Sender = mpsc::Sender<Result<ToAgent, Status>>;
 
@@ -243,7 +243,7 @@ async fn send(outbound: &Sender, message: ToAgent) -> Result<(), Status> {
 async fn register(
     lead: &Lead,
     cluster: &Name,
-    hello: Hello,
+    mut hello: Hello,
 ) -> Result<(Welcome, SentState), Status> {
     lead.catch_up().await.map_err(unavailable)?;
     let term = hello.term.unwrap_or(0);
@@ -270,6 +270,11 @@ async fn register(
             "cluster {cluster} is unknown here, and this agent has only taken over from another: restore a backup, or run weft join on the first host"
         )));
     }
+    let present = (lead.replica).read(|base| Some(base.clusters().get(cluster)?.session));
+    if present.is_some() && present == hello.next_session {
+        // Its last welcome was lost.
+        (hello.session, hello.reached) = (hello.next_session.take(), None);
+    }
     let now_ms = lead.log_now_ms();
     let admits = |base: &KnowledgeBase| fencing::admits(base, cluster, hello.session, now_ms);
     if !lead.replica.read(admits) {
@@ -292,7 +297,11 @@ async fn register(
                 .replica
                 .read(|base| relearning::trusts_session(base, cluster));
             let forgotten = hello.session.filter(|_| is_trusted);
-            let session = continued.or(forgotten).unwrap_or_else(new_session);
+            let drawn = hello.next_session.filter(|it| it >> SESSION_BITS == 0);
+            let session = continued
+                .or(forgotten)
+                .or(drawn)
+                .unwrap_or_else(new_session);
             let is_known = lead
                 .replica
                 .read(|base| base.clusters().contains_key(cluster));
@@ -364,11 +373,6 @@ async fn note_certificate(lead: &Lead, cluster: &Name, ends_ms: u64) {
         // The next stream retries.
         tracing::debug!(%cluster, reason = status.message(), "failed to record the expiry of the agent's certificate");
     }
-}
-
-/// A random session number. It is no secret: the agent also presents a certificate.
-pub(crate) fn new_session() -> u64 {
-    RandomState::new().hash_one(0) >> (u64::BITS - SESSION_BITS)
 }
 
 /// Waits for a stream's next round: until the replica [changes for its cluster](Lead::changes_for), or a resume point is due.

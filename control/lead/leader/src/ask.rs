@@ -23,7 +23,7 @@ use tokio::{
 pub use crate::request::{Answer, Ask, AskError, MemberKey};
 use crate::{
     conditions,
-    lead::Lead,
+    lead::{Confirmations, Lead},
     request::{ASK, is_urgent},
 };
 
@@ -286,15 +286,20 @@ impl Lead {
         self.read_index().await.map(|_| ())
     }
 
+    /// All callers that wait share the next confirmation. One that is under way has begun too early for them.
     async fn read_index(&self) -> Result<u64, AskError> {
-        match timeout(CONFIRM, self.group.confirm()).await {
-            Ok(Ok(index)) => Ok(index),
-            Ok(Err(error)) => {
+        let Confirmations { begun, last } = &self.confirmations;
+        let too_early = begun.load(Ordering::SeqCst);
+        let mut last = last.lock().await;
+        if last.0 <= too_early {
+            let number = begun.fetch_add(1, Ordering::SeqCst) + 1;
+            let index = timeout(CONFIRM, self.group.confirm()).await.ok();
+            if let Some(Err(error)) = &index {
                 tracing::debug!(%error, "failed to confirm leadership with a majority");
-                Err(ProposeError::NoMajority.into())
             }
-            Err(_) => Err(ProposeError::NoMajority.into()),
+            *last = (number, index.and_then(Result::ok));
         }
+        last.1.ok_or(ProposeError::NoMajority.into())
     }
 
     fn renew(

@@ -9,6 +9,7 @@ use std::{
     time::Duration,
 };
 
+use control_model::placement::SMALL_MESH;
 use tokio::time::{Instant, sleep};
 
 use crate::{
@@ -20,6 +21,8 @@ use crate::{
 const LEADS: u32 = 1;
 /// Leases without a leader after which a follower closes its streams. An election takes two.
 const FOLLOWS: u32 = 4;
+/// Further patience for each cluster of a large mesh, whose agents take long to reconnect.
+const PATIENCE_PER_CLUSTER: Duration = Duration::from_micros(500);
 /// A lead that heard no leader for so many leases asks whether it is still a member.
 const LONG_SILENCE: u32 = 4;
 
@@ -67,7 +70,9 @@ pub async fn watch(lead: Arc<Lead>) {
             true => LEADS,
             false => FOLLOWS,
         };
-        let now = contact.is_kept(at, lead.pace.lease());
+        let clusters = lead.replica.read(|base| base.clusters().len());
+        let grace = PATIENCE_PER_CLUSTER * clusters.saturating_sub(SMALL_MESH) as u32;
+        let now = contact.is_kept(at.checked_sub(grace).unwrap_or(at), lead.pace.lease());
         let changed = |known: &mut bool| std::mem::replace(known, now) != now;
         if lead.in_touch.send_if_modified(changed) && !now {
             tracing::warn!(

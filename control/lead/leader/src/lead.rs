@@ -3,7 +3,10 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     fmt,
-    sync::{Arc, Mutex, OnceLock, PoisonError, atomic::AtomicBool},
+    sync::{
+        Arc, Mutex, OnceLock, PoisonError,
+        atomic::{AtomicBool, AtomicU64},
+    },
 };
 
 use control_model::name::Name;
@@ -20,6 +23,14 @@ use crate::{
     leader_client::LeaderClient, leases::Leases, rendezvous::Rendezvous, request::AskError,
     usage_state::UsageState,
 };
+
+/// The leader's confirmations that it still leads.
+#[derive(Debug, Default)]
+pub(crate) struct Confirmations {
+    pub(crate) begun: AtomicU64,
+    /// The number of the last that has ended, and its read index.
+    pub(crate) last: tokio::sync::Mutex<(u64, Option<u64>)>,
+}
 
 /// The nodes whose candidates a cluster needs, and the signal of their changes.
 type PeersWakeup = (BTreeSet<u32>, watch::Sender<()>);
@@ -54,6 +65,7 @@ pub struct Lead {
     pub replica: Arc<Replica>,
     pub(crate) wakeups: Mutex<BTreeMap<Name, watch::Sender<()>>>,
     pub(crate) proposer: Proposer,
+    pub(crate) confirmations: Confirmations,
     pub(crate) network: Network,
     pub(crate) leader_client: LeaderClient,
     pub(crate) pace: Pace,

@@ -23,7 +23,7 @@ use tokio::time::Instant;
 const RECONNECT_TIME: Duration = Duration::from_secs(10);
 /// A new leader waits this much longer for each cluster. Thousands of agents may have to reconnect, and take their turns.
 const RECONNECT_TIME_PER_CLUSTER: Duration = Duration::from_millis(2);
-/// While busy leads turn agents away, a silent cluster is given up to this much more for each cluster.
+/// While agents wait for a lead, a silent cluster is given up to this much more for each cluster.
 const CROWD_TIME_PER_CLUSTER: Duration = Duration::from_millis(10);
 /// The least time between two checks of all leases, and its upper bound.
 const CHECK_PAUSE_PER_CLUSTER: Duration = Duration::from_micros(100);
@@ -36,7 +36,7 @@ pub struct Leases {
     checked: Option<Instant>,
     /// The end of the time in which this leader may lack the clusters' reports.
     informed_at: Option<Instant>,
-    /// When a lead last turned an agent away.
+    /// When agents last had to [wait](Self::note_crowd).
     crowded_at: Option<Instant>,
     renewed: BTreeMap<(Name, u64), Instant>,
     allowances: BTreeMap<(Name, u64), Duration>,
@@ -55,7 +55,7 @@ impl Leases {
         self.renewed.insert(session, now + allowance);
     }
 
-    /// A lead has turned an agent away, which may be any of the silent ones.
+    /// A lead has failed, or turned an agent away. Any silent agent may be waiting for its turn.
     pub(crate) fn note_crowd(&mut self, now: Instant) {
         self.crowded_at = Some(now);
     }

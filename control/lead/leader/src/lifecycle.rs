@@ -106,6 +106,7 @@ pub async fn start(
     let lead = Arc::new(Lead {
         introduced,
         wakeups: Default::default(),
+        confirmations: Default::default(),
         name: settings.name,
         id,
         group,

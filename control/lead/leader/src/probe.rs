@@ -23,7 +23,7 @@ const LIMIT: Duration = Duration::from_secs(3);
 
 /// Measures until the task is dropped; a lead that has heard of no member yet asks those it was started with.
 pub(crate) async fn run(lead: Arc<Lead>) {
-    let mut asked = BTreeSet::new();
+    let (mut asked, mut answering) = (BTreeSet::new(), BTreeSet::new());
     let mut under_way = FuturesUnordered::new();
     loop {
         let members = lead.members_by_id();
@@ -54,14 +54,20 @@ pub(crate) async fn run(lead: Arc<Lead>) {
         let pause = if lead.pace.is_known() { OFTEN } else { SOON };
         let end = Instant::now() + pause;
         // A silent peer does not delay the other probes.
-        while let Ok(Some(address)) = timeout_at(end, under_way.next()).await {
+        while let Ok(Some((address, answers))) = timeout_at(end, under_way.next()).await {
             asked.remove(&address);
+            if answers {
+                answering.insert(address);
+            } else if answering.remove(&address) {
+                // Its agents must find another lead.
+                lead.leases().note_crowd(Instant::now());
+            }
         }
         sleep_until(end).await;
     }
 }
 
-async fn ask(lead: &Lead, member: Member) -> SocketAddr {
+async fn ask(lead: &Lead, member: Member) -> (SocketAddr, bool) {
     let sent = Instant::now();
     let pulse = lead.network.post::<_, Pulse>(&member, PULSE, &(), LIMIT);
     let pulse = pulse.await.ok();
@@ -70,5 +76,5 @@ async fn ask(lead: &Lead, member: Member) -> SocketAddr {
         lead.clocks.checked();
     }
     lead.pace.note(member.address, sent.elapsed(), pulse);
-    member.address
+    (member.address, pulse.is_some())
 }

@@ -173,6 +173,7 @@ impl TestAgent {
             version: mesh.agent_version.to_owned(),
             protocol: control_api::protocol::Protocol::OWN,
             records: None,
+            next_session: mesh.next_session,
             term: None,
         };
         outbound.send(FromAgent::Hello(hello)).await.unwrap();
@@ -324,6 +325,23 @@ async fn an_agent_on_a_follower_gets_its_tables_and_assignments_also_from_the_ne
         Ok(())
     })
     .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_agent_whose_welcome_was_lost_is_not_taken_for_another() {
+    let mut mesh = TestMesh::start(&["a"]).await;
+    mesh.next_session = Some(7);
+    let (first, welcome) = TestAgent::open(&mesh, "a", "edge", None).await;
+    first.stay_alive();
+    assert_eq!(welcome.session, 7);
+    let again = TestAgent::follow_now(&mesh, "a", "edge", (None, None)).await;
+    let (again, welcome) = again.unwrap();
+    again.stay_alive();
+    assert_eq!((welcome.session, welcome.goes_on), (7, false));
+    mesh.next_session = Some(8);
+    let other = TestAgent::follow_now(&mesh, "a", "edge", (None, None)).await;
+    assert_eq!(other.err().unwrap().code(), Code::AlreadyExists);
+    mesh.end().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -74,6 +74,7 @@ pub(crate) struct TestMesh {
     pub(crate) totals: BTreeMap<String, Total>,
     /// The version in the agents' hellos.
     pub(crate) agent_version: &'static str,
+    pub(crate) next_session: Option<u64>,
 }
 
 impl TestMesh {
@@ -182,6 +183,7 @@ impl TestMesh {
             relay: Some(weft_relay::Limits::default()),
             totals: BTreeMap::new(),
             agent_version: "0.5.0",
+            next_session: None,
         };
         for (name, listener) in listeners {
             if running.contains(&name.as_str()) {

@@ -22,7 +22,7 @@ use weft_lead_leader::{
 };
 
 use super::{agent, commit, issue, parse_name, refused};
-use crate::{agents::new_session, grpc::unavailable};
+use crate::grpc::unavailable;
 
 /// The part of a lease for which the leader must have missed an agent that its host's siblings miss too. An agent renews
 /// three times per lease.
@@ -64,7 +64,7 @@ pub(super) async fn locate(
             request,
             issued_ms: issued.as_ref().map_or(now_ms, |it| it.shown.issued_ms),
         };
-        let term = new_session().max(1);
+        let term = control_api::stream::new_session().max(1);
         let command = TakeOver {
             signing,
             replaces,

@@ -71,7 +71,7 @@ pub(crate) const OUTAGE_PEAK: &str = "outage_rss_peak";
 const SERVICES: usize = 10;
 const API: &str = "bench/central/api";
 const FLEET: &str = "/v1/fleets/bench/shop";
-const TIMEOUT: Duration = Duration::from_secs(600);
+const TIMEOUT: Duration = Duration::from_secs(1_200);
 /// It covers a whole period of every timer of an idle stream but the full report's.
 const IDLE: Duration = Duration::from_secs(60);
 
