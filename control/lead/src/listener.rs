@@ -9,6 +9,7 @@
 //! A client that selects the join protocol by ALPN presents no certificate and reaches only the routes of [`joins`].
 //! One that selects the renewal protocol may present an expired certificate, and reaches only those of [`renewals`].
 //! One that selects the relay protocol moves to the relay's thread before the handshake, and counts against its limits.
+//! An agent names itself in the same way, and may have to wait for [`admission`].
 //!
 //! Every request is checked against the connection's certificate. A connection closes when that expires or is revoked.
 

@@ -215,7 +215,7 @@ struct Trial {
 
 impl Trial {
     fn run(lead: &Lead, goals: &[Arc<Goal>]) -> Result<Self, Refusal> {
-        let mut base = lead.replica.read(KnowledgeBase::sketch);
+        let mut base = lead.replica.read_long(KnowledgeBase::sketch);
         let now = lead.clock.now_ms().max(base.meta().log_time_ms());
         let index = base.meta().index();
         let results = goals.iter().map(|goal| result(&base, goal)).collect();

@@ -80,7 +80,7 @@ pub(super) async fn plan(
         let request: PlanRequest =
             serde_json::from_slice(&body).map_err(|error| Refusal::field("body", "", error))?;
         let mut scenario = scenario(&lead, &scope, &request)?;
-        let base = lead.replica.read(KnowledgeBase::sketch);
+        let base = lead.replica.read_long(KnowledgeBase::sketch);
         let defaults = changed_defaults(&base, &scenario.goals);
         let fleets = Vec::from_iter(scenario.goals.extract_if(.., |it| it.fleet.is_some()));
         let mut planned = planned_fleets(&base, &fleets, &scenario.goals, calls.as_ref())?;

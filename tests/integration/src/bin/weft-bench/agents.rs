@@ -115,6 +115,9 @@ pub(crate) struct Agents {
     /// The meshes of small sites to measure; 0 measures none.
     #[arg(long, value_delimiter = ',', default_value = "10,100,1000,10000", value_parser = ["0", "10", "100", "1000", "4000", "10000"])]
     sites: Vec<String>,
+    /// Leaves out the rollout in those, which takes most of their time.
+    #[arg(long)]
+    no_rollout: bool,
     /// A command to run in each of those while half of the sites are offline. It gets `WEFT_LEAD` and `WEFT_CREDENTIALS`.
     #[arg(last = true)]
     command: Vec<OsString>,
@@ -149,7 +152,8 @@ impl Agents {
             .filter(|it| self.sites.contains(&it.0.to_string()))
         {
             let places = (binaries, &*data.path().join(size.0.to_string()));
-            runtime.block_on(sites::Sites::measure(size, places, &self.command, figures))?;
+            let steps = (!self.no_rollout, &self.command[..]);
+            runtime.block_on(sites::Sites::measure(size, places, steps, figures))?;
         }
         Ok(format!(
             "{place}, {} agents with {} nodes and {} endpoints each",

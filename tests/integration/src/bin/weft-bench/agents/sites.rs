@@ -87,7 +87,7 @@ impl Sites {
     pub(super) async fn measure(
         (count, case): (usize, &'static str),
         (binaries, data): (&Path, &Path),
-        command: &[OsString],
+        (rolls_out, command): (bool, &[OsString]),
         figures: &mut Figures,
     ) -> Result<()> {
         let options = Vec::from_iter((count > MAX_WITH_IPV4).then_some("--no-ipv4"));
@@ -104,7 +104,9 @@ impl Sites {
         );
         mesh.idle(figures).await?;
         mesh.ask(binaries, figures)?;
-        mesh.roll_out(figures).await?;
+        if rolls_out {
+            mesh.roll_out(figures).await?;
+        }
         mesh.outage(binaries, command, figures).await
     }
 
