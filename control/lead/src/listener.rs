@@ -480,6 +480,8 @@ mod tests {
         let ca = weft_testkit::authority::Authority::new();
         let own = ca.issue("lead/a");
         let state = ListenerState {
+            admission: Arc::default(),
+            tasks: TaskTracker::new(),
             names: None,
             tls: tls(&own).unwrap(),
             revoked: Some(own.revoked()),
